@@ -44,7 +44,7 @@ const peersVersion = 1
 // peerList holds the remembered peers, keyed by wire name.
 type peerList struct {
 	peers map[string]peer
-	// changed is set if the list differs from the file.
+	// changed is set if the peer list has changes that have not been saved to disk.
 	changed bool
 }
 

@@ -163,8 +163,8 @@ func (r acmeDecoder) externalAccount(v value) (*resourcev1.ExternalAccount, bool
 	return out, true
 }
 
-// ParseMACKey normalizes an external account's HMAC key to unpadded base64url. CAs use either alphabet.
-// Errors never quote the file.
+// ParseMACKey normalizes an external account's HMAC key to unpadded base64url. CAs supply the key in either
+// standard or URL-safe base64. Errors never include the file's content.
 func ParseMACKey(file []byte) (string, error) {
 	text := strings.TrimSpace(strings.TrimPrefix(string(file), "\uFEFF"))
 	text = strings.NewReplacer("+", "-", "/", "_").Replace(strings.TrimRight(text, "="))

@@ -163,7 +163,8 @@ func (r authDecoder) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
 	return out, r.ErrorCount() == before
 }
 
-// apiKeys validates an API key file and replaces the keys with their hashes.
+// apiKeys validates an API key file and returns its normalized content, in which the keys are replaced by their
+// hashes.
 func (r authDecoder) apiKeys(file option[string], data []byte) []byte {
 	keys, warnings, wrong := credentials.ParseAPIKeys(data)
 	r.rejectLines(file, wrong)
@@ -214,7 +215,7 @@ var (
 		x-original-method x-original-uri x-original-url x-real-ip x-request-id`)
 )
 
-// checkServiceHeader warns about a name in forward.request_headers that nodes do not send.
+// checkServiceHeader warns if a header listed in forward.request_headers is never sent to the auth service.
 func (r authDecoder) checkServiceHeader(v value, name string) {
 	folded := foldHeaderName(name)
 	switch {

@@ -141,7 +141,7 @@ func (r authDecoder) claimValues(v value) (values []string) {
 	return values
 }
 
-// claims reads the required claims, and sorts them because order is irrelevant.
+// claims reads the required JWT claims. It sorts them by name, since their order in the config is irrelevant.
 func (r authDecoder) claims(v value) (out []*resourcev1.ClaimMatch) {
 	r.EachPair(v, "a mapping such as {role: admin}", func(name string, child value) {
 		out = append(out, &resourcev1.ClaimMatch{Name: name, Values: r.claimValues(child)})

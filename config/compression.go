@@ -10,7 +10,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// codings lists the valid algorithm names in their default order.
+// codings lists the valid compression algorithm names in their default order.
 var codings = enumWords(resourcev1.Coding(0).Descriptor())
 
 const (

@@ -49,7 +49,8 @@ var dnsSection = section[dnsDecoder, dnsSettings]{
 	}, dnsProviderKeys(func(s *dnsSettings) *dnsProviderSettings { return &s.provider })...),
 }
 
-// dnsProviderKeys returns the keys of dnsProviderSettings for a section that contains them.
+// dnsProviderKeys returns the DNS provider config keys for a section of type T. in returns the section's
+// dnsProviderSettings.
 func dnsProviderKeys[T any](in func(*T) *dnsProviderSettings) []key[dnsDecoder, T] {
 	return []key[dnsDecoder, T]{
 		{Name: "rfc2136", Form: "section", Doc: "sends dynamic updates to the zone's primary server",
@@ -190,7 +191,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	return out, r.ErrorCount() == before
 }
 
-// compareWithKey reports a value that differs between the config and the key file.
+// compareWithKey reports an error if a setting in the config differs from its value in the TSIG key file.
 func (r dnsDecoder) compareWithKey(written *option[string], inFile, file string) {
 	if written.IsSet() && inFile != "" && written.Value != inFile {
 		r.Errorf(written.At, "%s specifies %s: use the same value here, or remove the line", quote(file), quote(inFile))

@@ -128,7 +128,8 @@ func (r *fileReader) contentUpTo(name option[string], limit int) ([]byte, bool) 
 	return data, true
 }
 
-// isNameOnly reports whether the content of a file is unavailable; see [ErrStored].
+// isNameOnly reports whether only a file's name is known, because its content is stored only on the control
+// node; see [ErrStored].
 func (r *fileReader) isNameOnly(file option[string]) bool {
 	if !file.IsSet() {
 		return false

@@ -29,7 +29,8 @@ var foreignTextPatterns = []struct {
 	{regexp.MustCompile(`(?m)^apiVersion:[^\n]*\n(?:[^\n]*\n)*?kind:`), "a Kubernetes manifest"},
 }
 
-// foreignTopKeys recognizes YAML files by a top-level key and, if the below field is set, one of its child keys.
+// foreignTopKeys identifies other programs' YAML files by a top-level key. If an entry's below list is
+// non-empty, the key must also have one of those child keys.
 var foreignTopKeys = []struct {
 	key   string
 	below []string

@@ -119,7 +119,8 @@ func (s *locationSet) addMoved(routes *routeSet, moved []*routeGroup) {
 	}
 }
 
-// isFallback reports whether an entry matches every path, or has neither a backend nor a fixed response.
+// isFallback reports whether an entry matches every path, serves files, or has neither a backend nor a fixed
+// response.
 func (e *entry) isFallback() bool {
 	return e.path.Value == "^/" && e.match.Value == "regex" || e.isUnserved || e.files.IsSet()
 }

@@ -68,8 +68,8 @@ func (r *fileReader) readKeyPair(certFile, keyFile option[string]) keyPair {
 	return pair
 }
 
-// nameKeyPair returns the file names as placeholders when the content of either file is unavailable. It still
-// validates the other file.
+// nameKeyPair returns a keyPair that holds the file names as placeholders, for use when the content of the
+// certificate or key file is unavailable. If only one file is unavailable, it still validates the other.
 func (r *fileReader) nameKeyPair(certFile, keyFile option[string]) keyPair {
 	if certFile.IsSet() && !r.isNameOnly(certFile) {
 		r.certificates(certFile, true)

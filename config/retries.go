@@ -17,7 +17,8 @@ import (
 const (
 	// maxAttempts is the maximum number of retries per request. More would only add load to failing backends.
 	maxAttempts = 10
-	// maxBudgetPercent allows maxAttempts retries for every request, and so is effectively unlimited.
+	// maxBudgetPercent is the upper bound of the retry budget. It allows maxAttempts retries for every request,
+	// and so is effectively unlimited.
 	maxBudgetPercent = 100 * maxAttempts
 	// connectFailure is the only value of retries.on that is not a status.
 	connectFailure = "connect_failure"

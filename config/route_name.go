@@ -44,8 +44,8 @@ func (e *entry) name(key string) string {
 	return name[:end] + " " + model.ShortHash(key)
 }
 
-// routeName reads a route name. An empty name means that a name is generated. Only generated names may end with
-// a bracket.
+// routeName decodes and validates a route name. An empty name is allowed and results in a generated name. The
+// suffix "]" is reserved for generated names.
 func (r matchDecoder) routeName(v value) (string, bool) {
 	name, ok := r.Text(v, "a name such as shop")
 	switch {

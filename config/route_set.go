@@ -39,7 +39,7 @@ type routeGroup struct {
 	expression *regexp.Regexp
 }
 
-// routeSet merges entries into routes, in config order.
+// routeSet merges config entries into routes, in config order.
 type routeSet struct {
 	r *reader
 	// defaults is server.defaults, or nil.
@@ -167,7 +167,7 @@ func (e *entry) claimedHosts() []string {
 	return e.hosts.Value
 }
 
-// sites returns the listeners and hosts that an entry matches.
+// sites returns every listener and host pair that the route entry matches.
 func (e *entry) sites() []site {
 	if len(e.listeners.Value) == 0 && len(e.hosts.Value) == 0 {
 		return everySite

@@ -39,7 +39,7 @@ func NewSites(locate func(name string) (string, error)) *Sites {
 // AddConfig records the raw content of a config file, so that [Sites.Check] can detect it in a site.
 func (s *Sites) AddConfig(content []byte) { s.configs[sha256.Sum256(content)] = true }
 
-// Read implements [Files] for directories, and passes other names to files.
+// Read implements [Files] for site directories, and delegates all other names to files.
 func (s *Sites) Read(name string, files Files) ([]byte, error) {
 	dir, ok := SiteDir(name)
 	if !ok {

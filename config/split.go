@@ -80,7 +80,8 @@ func (r *reader) takeSplit(e *entry) {
 // partPool returns the name of a part's pool. It cannot collide with a route name; see routeName.
 func partPool(route string, part int) string { return fmt.Sprintf("%s [part %d]", route, part) }
 
-// addPools adds the route's pools to out. If the route has a split, it returns the parts that reference them.
+// addPools adds the route's pools to out. If the route has a traffic split, addPools returns the split entries,
+// each of which references one pool.
 func (g *routeGroup) addPools(r *reader, check *resourcev1.HealthCheck, out *model.Resources) (parts []*resourcev1.Part) {
 	if !g.first.split.IsSet() {
 		out.Pools[g.name] = g.pool(r, check)
@@ -98,8 +99,8 @@ func (g *routeGroup) addPools(r *reader, check *resourcev1.HealthCheck, out *mod
 	return parts
 }
 
-// rejectSharedBackends rejects a backend that appears in several parts, because a sticky client's backend determines
-// its part.
+// rejectSharedBackends reports an error if a backend appears in more than one split entry, because a sticky
+// client's split entry is derived from its backend.
 func (g *routeGroup) rejectSharedBackends(r *reader) {
 	first := make(map[string]*backend)
 	for i := range g.backends {

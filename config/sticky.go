@@ -46,8 +46,8 @@ func (r stickyDecoder) decode(v value) (*resourcev1.Sticky, bool) {
 	return s, stickySection.Read(r, v, s) && r.ErrorCount() == before
 }
 
-// sameSite reads a SameSite attribute. It leaves *into unset for the default, lax, to match earlier versions'
-// resources.
+// sameSite reads a SameSite attribute. For the default, lax, it leaves *into unset so that the resource is
+// identical to the one that earlier versions produced.
 func (r stickyDecoder) sameSite(v value, into *resourcev1.SameSite) {
 	word, ok := r.Choice(v, []string{"lax", "strict", "none"})
 	switch {

@@ -64,7 +64,7 @@ func (r listenerDecoder) addTCPListeners(
 	}
 }
 
-// checkSharedPorts reports conflicts between the routes of each listener.
+// checkSharedPorts reports TCP routes that conflict with other TCP or HTTP routes on the same listener.
 func (r tcpDecoder) checkSharedPorts(routes tcpRoutes, certificates []filePair, out *model.Resources) {
 	listeners, hosts := httpListeners(out), httpHosts(out)
 	owners, byName := make(map[[2]string]string), make(map[string]*tcpRoute)

@@ -160,11 +160,12 @@ type templateUse struct {
 	at    place
 	text  string
 	check func(model.Template) error // optional additional check
-	// into receives the converted template if text may contain nginx variables. Otherwise it is nil.
+	// into receives the converted template. It is nil unless text may contain nginx variables.
 	into *string
 	// isHeader is set for a header value.
 	isHeader bool
-	// groups holds the groups of the template's regex. If it is nil, the groups of the route's path apply.
+	// groups holds the capture groups of the template's regex. If groups is nil, the capture groups of the
+	// route's path regex apply.
 	groups []string
 }
 

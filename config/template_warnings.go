@@ -16,7 +16,7 @@ var (
 	// const {host} = location, `${path}`, ({query}) => and /files/{path}.
 	codeBefore = regexp.MustCompile(`(?:\b(?:const|let|var|import|export)\s*|[$#%\\])$`)
 	codeAfter  = regexp.MustCompile(`^\s*(?:=\s|\)\s*(?:=>|\{))`)
-	// operandBefore matches the text before an object in JavaScript.
+	// operandBefore matches the text that can precede a JavaScript object literal.
 	operandBefore = regexp.MustCompile(`(?:[(,]|\s=|\breturn)\s*$`)
 )
 

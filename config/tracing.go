@@ -203,8 +203,8 @@ func (r tracingDecoder) tracingHeader(v value, name string) (string, bool) {
 	return text, true
 }
 
-// eachTracingSecret calls yield for each tracing header whose value is read from a file. The named argument is
-// the tracing config parsed with file names as placeholders for the values.
+// eachTracingSecret calls yield for each tracing header whose value is read from a file. named is the tracing
+// config with file names in place of those values, and made is the same config with the actual values.
 func eachTracingSecret(named, made *resourcev1.Tracing, yield func(text, file string)) {
 	for _, header := range named.GetHeaders() {
 		file, ok := strings.CutPrefix(header.Value, fileMarker)

@@ -100,7 +100,8 @@ func prepareBootstrap(o Options) error {
 	return datafile.WriteFile(filepath.Join(o.DataDir, unsettledFile), nil)
 }
 
-// findCluster joins the peers' cluster, or returns "" if this control node must create it.
+// findCluster joins the peers' cluster and returns this control node's server ID. It returns "" if this control
+// node must create the cluster.
 func findCluster(ctx context.Context, o Options) (serverID string, err error) {
 	create, err := o.Replication.Bootstrap.Run(ctx, func(ctx context.Context, member bootstrap.Peer) error {
 		at := o

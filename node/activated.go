@@ -43,7 +43,8 @@ func (a activatedSockets) find(address string) *net.TCPListener {
 	return nil
 }
 
-// hint returns a suffix for a listen error if an activated socket holds the port, or "".
+// hint returns a suffix for a listen error message if a systemd-activated socket holds the port. Otherwise it
+// returns "".
 func (a activatedSockets) hint(address string, err error) string {
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		return ""

@@ -25,7 +25,7 @@ func (f *addressFlags) address(name string) string {
 	return address
 }
 
-// warnUnused warns about overrides that name no configured listener.
+// warnUnused warns about --listen overrides for listeners that are not in the config.
 func (f *addressFlags) warnUnused(logger *slog.Logger, g, old *Generation) {
 	for name, address := range f.byName {
 		if g.service(name) == nil && (old == nil || old.service(name) != nil) {

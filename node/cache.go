@@ -10,7 +10,7 @@ import (
 // SuspendCache stops serving cached responses for at most d. It is used when the node may have missed a purge.
 func (n *Node) SuspendCache(d time.Duration) { n.proxy.Cache().Suspend(d) }
 
-// ResumeCache signals that the node has applied all purges.
+// ResumeCache ends a suspension of the cache. Call it once the node has applied all purges.
 func (n *Node) ResumeCache() { n.proxy.Cache().Resume() }
 
 // configureCache sizes the cache for the live generation, and drops the responses of changed and removed routes.

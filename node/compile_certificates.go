@@ -35,7 +35,8 @@ func (c *compiler) readCertificates() {
 	c.warnExpired()
 }
 
-// parseCertificate records a refusal and returns nil if the certificate is invalid.
+// parseCertificate parses a certificate resource. If the certificate is invalid, it records the error in
+// c.refusals and returns nil.
 func (c *compiler) parseCertificate(resource bundle.Resource) *certificates.Certificate {
 	certificate := &resourcev1.Certificate{}
 	if err := resource.Decode(certificate); err != nil {

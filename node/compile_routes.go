@@ -74,8 +74,8 @@ func (g *Generation) distinctBackends(match func(*upstream.Backend) bool) iter.S
 	}
 }
 
-// scratch holds reusable messages for decoding resources. Allocating one per resource would create as much
-// garbage as the bundle's size, and collecting it would slow requests.
+// scratch holds reusable messages for decoding resources. Allocating a message per resource would create as much
+// garbage as the bundle's size, and the extra garbage collection would slow requests.
 type scratch struct {
 	pool    resourcev1.Pool
 	route   resourcev1.Route
@@ -85,7 +85,8 @@ type scratch struct {
 // removedPools is the set of live pools that the next generation does not use.
 type removedPools map[*upstream.Pool]struct{}
 
-// buildPools builds the pools, reusing live pools whose resources are unchanged.
+// buildPools builds the backend pools, reusing live pools whose resources are unchanged. It returns the live
+// pools that were not reused.
 func (c *compiler) buildPools() removedPools {
 	section := c.g.section(model.KindPool)
 	removed := make(removedPools)

@@ -47,7 +47,8 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 	}
 }
 
-// buildTable updates the live table if few routes are new, and otherwise compiles from scratch.
+// buildTable derives the routing table from the live table if few routes are new, and otherwise compiles it from
+// scratch.
 func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Table[*proxy.Route] {
 	if c.previous != nil && c.previous.tables[of] != nil && len(c.refusals) == 0 && len(rules) <= len(c.g.routes)/4 {
 		if table, ok := c.changeTable(of, rules, kept); ok {

@@ -193,7 +193,7 @@ func matchReason(e proxy.Explanation) string {
 	return why
 }
 
-// splitReason describes the selected part of a split.
+// splitReason describes which entry of a traffic split was selected. It returns "" if no entry was selected.
 func splitReason(e proxy.Explanation) string {
 	if e.Part == 0 {
 		return ""

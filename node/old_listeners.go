@@ -38,7 +38,8 @@ type drainer interface {
 	Drain(context.Context) error
 }
 
-// start drains l, pinning g meanwhile if it is non-nil. It logs message if connections had to be closed.
+// start drains l in the background. If g is non-nil, it stays pinned until the drain ends. start logs message if
+// connections had to be closed.
 func (o *oldListeners) start(ctx context.Context, l drainer, g *Generation, message string) {
 	if g != nil {
 		g.pin()

@@ -26,14 +26,14 @@ type outliers struct {
 	detectors map[string]*detectedPool
 	removed   outlier.Totals // totals of removed detectors
 
-	// remoteMu guards remote and ejectedFrom, the names of pools with a new ejection. It is acquired under
-	// the prober's lock, so nothing may be called while holding it.
+	// remoteMu guards remote and ejectedFrom; ejectedFrom holds the names of pools with a new ejection. remoteMu
+	// is acquired under the prober's lock, so nothing may be called while holding remoteMu.
 	remoteMu    sync.Mutex
 	remote      map[poolBackend]struct{}
 	ejectedFrom map[string]struct{}
 }
 
-// detectedPool is a live pool and its detector.
+// detectedPool is a live pool and its outlier detector.
 type detectedPool struct {
 	detector *outlier.Detector
 	pool     *upstream.Pool

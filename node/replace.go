@@ -70,7 +70,8 @@ func (s *inheritedSockets) takeUDP(name, address string) *listener.InheritedUDP 
 	return &in.InheritedUDP
 }
 
-// takeTCP claims the inherited socket for a listener, or returns nil.
+// takeTCP claims the inherited socket for a listener and returns it with its [ListenSocket.Hold] channel. Both
+// results are nil if there is no such socket.
 func (s *inheritedSockets) takeTCP(name, address string) (*net.TCPListener, <-chan struct{}) {
 	i := slices.IndexFunc(s.tcp, func(in ListenSocket) bool { return samePort(address, name, in.Address, in.Listener) })
 	if i < 0 {

@@ -89,7 +89,8 @@ var replayEffects = map[proxy.Effect]fleetv1.ReplayEffect{
 	proxy.Refused:    fleetv1.ReplayEffect_REPLAY_EFFECT_REFUSED,
 }
 
-// add compares one request, skipping it if its listener no longer exists.
+// add replays one sampled request against the live and next generations, and records any difference in routing.
+// It skips the request if its listener no longer exists.
 func (r *replay) add(weight uint64, encoded []byte) {
 	k := &r.key
 	k.Read(encoded)

@@ -76,7 +76,8 @@ type BackendStatus struct {
 	// FailOpen is set if the backend is unhealthy but receives requests because its pool has too few healthy
 	// backends.
 	FailOpen bool
-	// HasEndpoints is set for a host name, SRV name or service.
+	// HasEndpoints is set if the backend is a host name, SRV name or service, and so resolves to a list of
+	// endpoints.
 	HasEndpoints bool
 }
 
@@ -145,7 +146,7 @@ type statusRow struct {
 	member  upstream.Member
 }
 
-// eachRow yields the rows of all routes. g may be nil.
+// eachRow yields the backend status rows of all routes. g may be nil.
 func (g *Generation) eachRow(yield func(statusRow) bool) {
 	if g == nil {
 		return

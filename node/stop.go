@@ -133,7 +133,8 @@ func (s *shutdown) closePorts(ctx context.Context) {
 	}()
 }
 
-// finish closes the tunnels within ctx's deadline, waits for the ports, and releases everything.
+// finish closes the tunnels within ctx's deadline, waits for the ports to drain, and releases the node's
+// resources.
 func (s *shutdown) finish(ctx context.Context) error {
 	n := s.node
 	stop := context.AfterFunc(ctx, n.endLifetime)

@@ -18,5 +18,6 @@ func (n *Node) SetMembers(names []string) {
 // votes.
 func (n *Node) ReceiveVotes(h health.Received) error { return n.prober.Receive(h) }
 
-// Votes yields the current signed vote messages and their ages, for syncing another node.
+// Votes yields the current signed health vote messages and their ages, so that another node can synchronize its
+// state.
 func (n *Node) Votes() iter.Seq2[string, time.Duration] { return n.prober.SyncMessages() }

@@ -20,8 +20,8 @@ import (
 const (
 	// AttemptDelay is the delay before the next address is tried in parallel. RFC 8305 recommends 250 ms.
 	AttemptDelay = 250 * time.Millisecond
-	// Timeout is the time limit for one address's lookup and TCP handshake. It allows the kernel three SYN
-	// attempts.
+	// Timeout is the time limit for one address's DNS lookup and TCP handshake. It is long enough for the kernel
+	// to send three SYNs.
 	Timeout = 4 * time.Second
 	// refusedGrace is the time allowed for the remaining attempts once a server has refused the connection.
 	// That server may just be restarting, so the caller should retry soon.
@@ -133,7 +133,8 @@ func interleave(found []netip.Addr) (hosts []string) {
 	return hosts
 }
 
-// race runs up to n staggered attempts until one succeeds, and waits for all of them to finish.
+// race runs up to n staggered dial attempts until one succeeds, and waits for all of them to finish. at is the
+// index of the winning attempt, or -1, and errs holds each attempt's error.
 func race(ctx context.Context, n int, attempt func(context.Context, int) (net.Conn, error)) (winner net.Conn, at int, errs []error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

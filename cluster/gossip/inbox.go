@@ -60,7 +60,8 @@ func (b *inbox) putState(state []byte) {
 	b.states = b.put(b.states, state, MaxState, maxStates)
 }
 
-// put adds an entry to a queue. The caller holds mu.
+// put appends a copy of bytes to the queue waiting and returns the updated queue. It drops an oversized entry,
+// and evicts the oldest entry if the queue is full. The caller holds mu.
 func (b *inbox) put(waiting [][]byte, bytes []byte, maxBytes, maxWaiting int) [][]byte {
 	if len(bytes) > maxBytes {
 		b.drops.Oversize++

@@ -232,7 +232,7 @@ func (t *Transport) DialAddressTimeout(to gossip.Address, timeout time.Duration)
 	}
 }
 
-// countingConn is one end of a stream.
+// countingConn is one end of a stream connection. It counts the bytes written.
 type countingConn struct {
 	net.Conn
 	network *Network

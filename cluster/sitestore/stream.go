@@ -54,7 +54,7 @@ const stallTimeout = 2 * time.Minute
 
 var errStalled = errors.New("transfer stalled")
 
-// Remote returns a Sender that uses a gRPC call.
+// Remote returns a Sender that streams a site's files from the gRPC Fetch call.
 func Remote(ctx context.Context, call FetchCall) Sender {
 	return func(to io.Writer, id site.ID, files site.Selection) error {
 		ctx, cancel := context.WithCancelCause(ctx)

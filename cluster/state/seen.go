@@ -24,8 +24,8 @@ type originMessages struct {
 // NewSeenMessages returns an empty SeenMessages.
 func NewSeenMessages() *SeenMessages { return &SeenMessages{origins: make(map[Origin]*originMessages)} }
 
-// IsNew reports whether a message has not been added yet. Messages older than the remembered window are not
-// new.
+// IsNew reports whether the message with the given origin and sequence number has not been seen. It reports
+// false for messages older than the deduplication window.
 func (s *SeenMessages) IsNew(o Origin, sequence uint64) bool {
 	m := s.origins[o]
 	if m == nil {

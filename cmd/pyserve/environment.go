@@ -56,7 +56,7 @@ func unquote(value string) string {
 	return value
 }
 
-// loggerFor returns the logger for cmd, and warns about repeated flags and misspelled variables.
+// loggerFor returns the logger for cmd, and warns about repeated flags and misspelled environment variables.
 func loggerFor(cmd *cobra.Command, l *logging.Options) (*slog.Logger, error) {
 	logger, err := l.Logger(cmd.ErrOrStderr())
 	if err != nil {

@@ -47,7 +47,7 @@ type membership struct {
 // keys would isolate it. It is short because a node without a config queries its peers after a second.
 const joinDelay = 500 * time.Millisecond
 
-// start joins gossip if id has keys. It fails if the gossip address cannot be bound.
+// start joins the gossip cluster if id has gossip keys. It fails if the gossip address cannot be bound.
 func (m *membership) start(id *agent.Identity) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

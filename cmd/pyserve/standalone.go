@@ -51,8 +51,8 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 	return errors.Join(err, p.stop(logger))
 }
 
-// reloader returns a function that reloads the file. An invalid file changes nothing. Once ctx is done, the
-// function does nothing.
+// reloader returns a function that reloads the config file. If the file is invalid, the current config stays in
+// effect. Once ctx is done, the function skips the reload.
 func (p *nodeProcess) reloader(ctx context.Context, local *localDiscovery, file configSource, logger *slog.Logger) func() {
 	revision := uint64(firstRevision)
 	return func() {

@@ -180,7 +180,7 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 		}
 		return data, err
 	}
-	// Report errors before anything starts.
+	// Validate the config before anything starts.
 	resources, problems := u.source.Parse(read)
 	if resources == nil {
 		return nil, nil, problemsError(problems)

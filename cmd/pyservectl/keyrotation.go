@@ -16,10 +16,10 @@ import (
 
 // keyTexts holds the status messages for one of the cluster's keys.
 type keyTexts struct {
-	// uses precedes the current key ID, as in "gossip is encrypted with".
+	// uses is the text printed before the current key ID, such as "gossip is encrypted with".
 	uses string
-	// replaces is the text that follows the two key IDs in the status message for the second rotation step. It
-	// may be empty.
+	// replaces is an optional suffix for the status message "key NEW is replacing key OLD", such as " in
+	// gossip".
 	replaces string
 	// pendingNodes, pendingControls and away are the labels printed before lists of member names. After the last
 	// rotation step, unfinished is used instead of pendingControls.
@@ -34,8 +34,8 @@ const (
 		"is stuck may have a full disk or an older version"
 )
 
-// keySummary is a key's state in the operator API. Keys used by nodes also have GetPendingNodes and
-// GetAwayNodes.
+// keySummary is a key's rotation state in the operator API. Summaries of keys that nodes use also have
+// GetPendingNodes and GetAwayNodes methods.
 type keySummary interface {
 	GetKey() string
 	GetOldKey() string

@@ -27,7 +27,8 @@ type rotation[S any] struct {
 // rotationPollInterval is the delay between polls of a rotation's state.
 const rotationPollInterval = 500 * time.Millisecond
 
-// command returns the command group for the rotation. The caller sets only the help texts of rotate.
+// command returns the command group for the rotation. The caller supplies the rotate subcommand with only its
+// help text set; command adds its flags and run function.
 func (r rotation[S]) command(s *settings, name, short string, rotate *cobra.Command, statusShort string) *cobra.Command {
 	status := &cobra.Command{Use: "status", Short: statusShort, Example: "  pyservectl " + name + " status"}
 	end := false

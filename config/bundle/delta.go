@@ -41,7 +41,8 @@ func Between(base, target *Bundle) Delta {
 	return d
 }
 
-// compareAt compares the keys at i and j. The end of a bundle sorts last.
+// compareAt compares the key at index i of b with the key at index j of other. An index at the end of its bundle
+// sorts last.
 func (b *Bundle) compareAt(i int, other *Bundle, j int) int {
 	switch {
 	case i == len(b.resources):

@@ -140,7 +140,7 @@ func (d *Directory) writeTemporary(data []byte) (name string, err error) {
 	return f.Name(), nil
 }
 
-// replace durably renames a temporary file.
+// replace renames the temporary file to name and syncs the directory.
 func (d *Directory) replace(temporary, name string) error {
 	if err := d.fs.rename(temporary, filepath.Join(d.path, name)); err != nil {
 		return err

@@ -71,8 +71,8 @@ func (m *Manifest) Missing(base *Bundle) []Sum {
 	return missing
 }
 
-// Assemble builds the bundle from base's bodies and the given ones, and verifies its digest. It fails if a
-// body is missing.
+// Assemble builds the bundle that m describes and verifies its digest. It takes each resource body from bodies
+// or, failing that, from base. It fails if a body is missing.
 func (m *Manifest) Assemble(base *Bundle, bodies map[Sum][]byte) (*Bundle, error) {
 	held := make(map[Sum][]byte)
 	if base != nil {

@@ -13,7 +13,8 @@ import (
 // cryptDigits is the base64 alphabet of crypt(3).
 const cryptDigits = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
-// appendCrypt appends three bytes as four digits, or fewer at the end, least significant bits first.
+// appendCrypt appends the crypt(3) base64 encoding of three bytes, least significant bits first. digits is the
+// number of characters to append: four, or fewer for the final group.
 func appendCrypt(out []byte, high, middle, low byte, digits int) []byte {
 	bits := uint32(high)<<16 | uint32(middle)<<8 | uint32(low)
 	for range digits {

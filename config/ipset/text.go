@@ -117,7 +117,8 @@ func appendRange(out []byte, first, last netip.Addr) []byte {
 	return append(out, '\n')
 }
 
-// networkBits returns the prefix length if the range is a network.
+// networkBits returns the prefix length of the address range from first to last. ok is false if the range is not
+// exactly one CIDR prefix.
 func networkBits(first, last netip.Addr) (bits int, ok bool) {
 	for bits = range first.BitLen() {
 		if network := netip.PrefixFrom(first, bits); network.Masked().Addr() == first && lastOf(network) == last {

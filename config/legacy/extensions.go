@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// extensionSettings is an item of extensions, as written.
+// extensionSettings is an entry in the extensions list, as written in the config file.
 type extensionSettings struct {
 	kind, source syntax.Option[string]
 	config       syntax.Option[syntax.Value]

@@ -52,7 +52,8 @@ type Shared struct {
 	IP              func(syntax.Value) (*resourcev1.AddressFilter, bool)
 	CORS            func(syntax.Value) (*resourcev1.Cors, bool)
 	ResponseHeaders func(syntax.Value) []*resourcev1.Field
-	// ReadSource returns the content of a source file, or false if it is unavailable. It reports errors.
+	// ReadSource returns the content of a source file, or false if the content is unavailable. It reports read
+	// errors as config problems.
 	ReadSource func(name syntax.Option[string]) ([]byte, bool)
 	// AddFile stores a file resource and returns its name.
 	AddFile func(content []byte) string

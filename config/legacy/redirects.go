@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// maxRedirections limits redirect_instructions, because each is compared with every location.
+// maxRedirections is the maximum number of redirect_instructions entries. The limit is needed because each entry
+// is compared with every location.
 const maxRedirections = 10_000
 
 // Redirect is an item of redirect_instructions: a 302 redirect from an exact path.

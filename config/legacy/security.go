@@ -137,7 +137,8 @@ func (r *Decoder) rateLimiting(v syntax.Value, into *Security) {
 	slices.SortStableFunc(into.Rules, func(a, b RateRule) int { return cmp.Compare(len(b.Path), len(a.Path)) })
 }
 
-// requestsPerMinute reads a rate limit. It returns nil if the section is invalid.
+// requestsPerMinute reads a rate limit section and returns the limit and the settings as written. initial is the
+// default number of requests per minute. Both results are nil if the section is invalid.
 func (r *Decoder) requestsPerMinute(v syntax.Value, initial uint32) (*resourcev1.RateLimit, *rateLimitingSettings) {
 	before, s := r.ErrorCount(), new(rateLimitingSettings)
 	if !rateLimitingSection.Read(r, v, s) || r.ErrorCount() > before {

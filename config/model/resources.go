@@ -148,8 +148,8 @@ const SocketScheme = "unix:"
 // MaxParts is the maximum number of parts in a split.
 const MaxParts = 32
 
-// PoolsOf yields a route's pools with their part numbers, which start at 1 in a split and are 0 otherwise. A
-// missing pool is nil.
+// PoolsOf yields each of a route's pools with the 1-based index of its traffic split entry, or 0 if the route
+// has no split. A missing pool is yielded as nil.
 func (r *Resources) PoolsOf(route *resourcev1.Route) iter.Seq2[int, *resourcev1.Pool] {
 	return func(yield func(int, *resourcev1.Pool) bool) {
 		if len(route.GetSplit()) == 0 {
@@ -164,7 +164,8 @@ func (r *Resources) PoolsOf(route *resourcev1.Route) iter.Seq2[int, *resourcev1.
 	}
 }
 
-// BackendOf returns the total weight and the part number of the route's backend at address.
+// BackendOf returns the total weight of the route's backend at address, and the number of the split entry that
+// contains the backend.
 func (r *Resources) BackendOf(route *resourcev1.Route, address string) (weight, part uint32) {
 	for number, pool := range r.PoolsOf(route) {
 		for _, b := range pool.GetBackends() {

@@ -21,7 +21,8 @@ const (
 	MaxFiles     = 100_000
 	MaxBytes     = 2 << 30
 	MaxPathBytes = 1024
-	// MaxManifestBytes allows MaxFiles paths of 90 bytes on average.
+	// MaxManifestBytes is the maximum size of a manifest. It is enough for MaxFiles paths with an average length
+	// of 90 bytes.
 	MaxManifestBytes = 16 << 20
 )
 

@@ -49,7 +49,8 @@ var foreignKeys = []struct{ write, names string }{
 	{"ssl", "tls https certificates"},
 }
 
-// foreignKey returns the replacement for another proxy's key in a section with the given keys, or "".
+// foreignKey returns the PyServe setting to use instead of name, a config key of another proxy, or "" if there
+// is no equivalent. keys lists the valid keys of the current section.
 func foreignKey(name string, keys []string) string {
 	name = visible.Fold(name)
 	for _, other := range foreignKeys {

@@ -51,7 +51,7 @@ var nginxOnly = map[string]string{
 	"proxy_protocol_": "",
 }
 
-// NginxVariable matches nginx variables and numbered groups.
+// NginxVariable matches nginx variables and numbered capture group references, such as $1.
 var NginxVariable = regexp.MustCompile(`\$(?:\{([A-Za-z0-9_]+)\}|([1-9]\b|[A-Za-z_][A-Za-z0-9_]*))`)
 
 // GroupReference matches a numbered capture group reference, such as $1. It is used to detect references that

@@ -27,7 +27,7 @@ type Address struct {
 	Path string // empty if absent or "/"
 }
 
-// HostOnly formats the address for a key that takes only a host.
+// HostOnly formats the address as a suggested value for a config key that takes only a host.
 func (a Address) HostOnly() string { return a.Host }
 
 // HostAndPort formats the address for a section with host and port keys.
@@ -38,7 +38,7 @@ func (a Address) HostAndPort() string {
 	return "host: " + a.Host + " and port: " + a.Port
 }
 
-// Backend formats the address for a section with host, port and ssl keys.
+// Backend formats the address as suggested settings for a config section with host, port and ssl keys.
 func (a Address) Backend() string {
 	if a.tls {
 		return a.HostAndPort() + " and ssl: true"

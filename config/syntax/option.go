@@ -15,7 +15,7 @@ type Setting interface {
 	IsSet() bool
 	IsEmpty() bool
 	Equal(other Setting) bool
-	// Assign copies other, which must have the same type.
+	// Assign sets the option to a copy of other, which must have the same type.
 	Assign(other Setting)
 	// Any returns the value.
 	Any() any

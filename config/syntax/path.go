@@ -75,7 +75,8 @@ func CheckPath(text string, prefix bool) (string, error) {
 	return normal, nil
 }
 
-// hostBefore returns the host in "example.com/api", or "".
+// hostBefore returns the host name that precedes the path in text, as in "example.com/api", or "" if there is
+// none.
 func hostBefore(text string) string {
 	host, _, ok := strings.Cut(text, "/")
 	if !ok || !strings.Contains(host, ".") || CheckHostName(strings.ToLower(host)) != nil {

@@ -37,7 +37,8 @@ func (r *Reader) Restrictf(l Located, format string, args ...any) {
 	}
 }
 
-// Restricting calls read and treats its errors as [Reader.Restrictf] does.
+// Restricting calls read and treats any errors that read reports as if they had been reported with
+// [Reader.Restrictf].
 func (r *Reader) Restricting(read func()) {
 	kept, more := len(r.errors), r.errorsMore
 	read()
@@ -79,7 +80,7 @@ type Reader struct {
 // Reading describes how a key declaration interprets a scalar.
 type Reading uint8
 
-// Values read as templates or paths are also read as text.
+// A value that is read with AsTemplate or AsPath is also read with AsText.
 const (
 	AsText Reading = iota
 	AsTemplate

@@ -22,7 +22,8 @@ func NumberShape(least, most uint64) Shape {
 	return Shape{"type": []string{"integer", "string"}, "minimum": least, "maximum": most, "pattern": "^(0|[1-9][0-9]*)$"}
 }
 
-// durationShape returns a duration's shape. A bare 0 is valid if least is 0.
+// durationShape returns the JSON Schema of a duration whose minimum is least. A 0 without a unit is valid if
+// least is 0.
 func durationShape(least time.Duration) Shape {
 	s := Shape{"type": "string", "pattern": `^(0|\+?(` + timeNumber + ` *` + timeUnit + ` *)+)$`}
 	if least == 0 {

@@ -40,11 +40,11 @@ type Key[D Decoder, T any] struct {
 type Use uint8
 
 const (
-	// Supported keys are read.
+	// Supported keys are decoded normally.
 	Supported Use = iota
 	// Unused keys belong to the Python server and yield a warning.
 	Unused
-	// Misplaced keys are errors, explained by their Note.
+	// Misplaced keys cause an error, which the key's Note explains.
 	Misplaced
 )
 

@@ -27,7 +27,7 @@ func (r *Reader) Suspectf(l Located, at Place, format string, args ...any) {
 	r.suspected[spotOf(l)], r.suspicions = s, append(r.suspicions, s)
 }
 
-// ReportSuspicions warns about suspicious values that proved valid.
+// ReportSuspicions reports a warning for each suspicious value that did not cause an error.
 func (r *Reader) ReportSuspicions() {
 	for _, s := range r.suspicions {
 		if !s.isError {

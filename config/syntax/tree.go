@@ -190,7 +190,7 @@ func (c *treeCheck) newItemHint() string {
 	return ", or begin a new " + item + ` with "- "`
 }
 
-// sameKey finds a key by name in a mapping's content, or returns nil.
+// sameKey returns the key node with the given name in a mapping's content, or nil if there is none.
 func sameKey(content []*yaml.Node, name string) *yaml.Node {
 	for i := 0; i < len(content); i += 2 {
 		if Resolve(content[i]).Value == name {

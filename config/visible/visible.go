@@ -26,7 +26,7 @@ func cut(text string, limit int) string {
 	return strings.ToValidUTF8(text[:limit], "") + "…"
 }
 
-// JSON escapes deceptive characters in a JSON document without changing its meaning.
+// JSON escapes deceptive characters (see [IsDeceptive]) in a JSON document without changing its meaning.
 func JSON(text string) string { return escape(text, escapeJSON) }
 
 // YAML is like JSON, but for a YAML document. Deceptive characters must occur only within double quotes.

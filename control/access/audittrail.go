@@ -24,7 +24,8 @@ func NewAuditTrail(o Options) *AuditTrail {
 	return &AuditTrail{store: o.Store, now: o.Now, logger: o.Logger}
 }
 
-// Entries returns the anchor and the entries, oldest first.
+// Entries returns the audit trail's entries, oldest first, and the anchor that identifies the entry preceding
+// them.
 func (a *AuditTrail) Entries() (audit.Anchor, []audit.Entry) { return a.store.Audit() }
 
 // recordTimeout is the timeout for writing an entry.
@@ -98,7 +99,8 @@ type bucket struct {
 	last    *audit.Entry
 }
 
-// allow counts a rejection and reports whether it may be recorded.
+// allow counts a rejected call against the rate limit for key, and reports whether the rejection may be recorded
+// in the audit trail.
 func (l *refusalLimiter) allow(key string, e audit.Entry, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +125,7 @@ func (l *refusalLimiter) allow(key string, e audit.Entry, now time.Time) bool {
 	return allowed
 }
 
-// summaries returns an entry for each caller that has unrecorded rejections and is below the limit.
+// summaries returns an audit entry for each caller that has unrecorded rejections and is below the rate limit.
 func (l *refusalLimiter) summaries(now time.Time) (out []audit.Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -134,7 +134,8 @@ func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus
 	if err := a.presence.Await(ctx, a.presence.NodeWait(), missing); err != nil {
 		return status, fmt.Errorf("nothing was changed: %w", err)
 	}
-	// Finishing resets the connections between control nodes, which would abort a forwarded apply.
+	// Finishing the CA rotation resets the connections between control nodes, which would abort a forwarded
+	// apply.
 	release, err := a.rolloutLock.Acquire(ctx)
 	if err != nil {
 		return status, err

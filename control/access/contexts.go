@@ -192,8 +192,8 @@ func (c *Contexts) RevokeTeam(ctx context.Context, team string) error {
 	return nil
 }
 
-// RevokeFormerTeam is like RevokeTeam, but does nothing if the team has no valid context. A restore can leave such
-// contexts behind without their team.
+// RevokeFormerTeam is like RevokeTeam, but does nothing if the team has no valid context. After a restore, valid
+// contexts can remain for a team that no longer exists.
 func (c *Contexts) RevokeFormerTeam(ctx context.Context, team string) error {
 	for _, issued := range c.List() {
 		if _, of := identity.SplitRole(issued.Role); of != "" && of == team && !issued.Revoked {

@@ -95,7 +95,8 @@ func (r *keyRotation) ring() keyring.Ring {
 	return keyring.Ring{Keys: r.first()}
 }
 
-// published returns ring in the form that members report.
+// published returns ring in the form that members report: with private keys replaced by their public keys, if
+// r.public is set.
 func (r *keyRotation) published(ring keyring.Ring) keyring.Ring {
 	if r.public == nil {
 		return ring

@@ -54,8 +54,8 @@ func prove(ctx context.Context, m *fleetv1.ProveTokenRequest, hash [32]byte) ([]
 	return preshared.Prove(hash, info.State, m.GetProof())
 }
 
-// ProveToken is open to unauthenticated callers, so it must be cheap: it computes two MACs and writes
-// nothing.
+// ProveToken verifies the client's proof of a pre-shared token and returns the server's proof. It is open to
+// unauthenticated callers, so it must be cheap: it computes two MACs and writes nothing.
 func (e *enrollment) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest) (*fleetv1.ProveTokenResponse, error) {
 	proof, kind, err := e.control.Tokens.Prove(m.GetTokenId(), func(hash [32]byte) ([]byte, error) { return prove(ctx, m, hash) })
 	if errors.Is(err, preshared.ErrNotProved) {
@@ -119,8 +119,8 @@ func NewStartingServer(name, instance string, token preshared.Token, state func(
 	return s, nil
 }
 
-// newTemporaryCertificate returns a throwaway certificate. TLS requires one, but the token authenticates the
-// server.
+// newTemporaryCertificate returns a throwaway self-signed certificate. TLS requires a certificate, but the
+// server is authenticated by the pre-shared token.
 func newTemporaryCertificate() (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

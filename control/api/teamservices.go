@@ -66,7 +66,8 @@ func checkServiceLimits(team string, all []*operatorv1.ServiceSummary, service s
 	return nil
 }
 
-// ownServices lists a team's services by their unqualified names.
+// ownServices filters m down to the team's services and routes, and strips the team prefix from the service
+// names.
 func ownServices(t teams.Team, m *operatorv1.ListServicesResponse) error {
 	m.Services = keep(m.Services, func(s *operatorv1.ServiceSummary) (own bool) {
 		s.Name, own = strings.CutPrefix(s.GetName(), teams.Qualify(t.Name, ""))

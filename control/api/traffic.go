@@ -37,7 +37,7 @@ func (o *operator) GetRoutePolicies(
 	return &operatorv1.GetRoutePoliciesResponse{Policies: policies}, err
 }
 
-// ownTraffic filters traffic rates in the same way as ownSamples.
+// ownTraffic removes the backend and endpoint rates from m, and the rates of routes that team t does not own.
 func ownTraffic(t teams.Team, m *operatorv1.GetTrafficResponse) error {
 	maps.DeleteFunc(m.Routes, func(name string, _ *operatorv1.Rates) bool { return !teams.Owns(t.Name, name) })
 	m.Backends, m.Endpoints, m.AllBackends = nil, nil, false

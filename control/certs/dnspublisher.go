@@ -208,8 +208,8 @@ func (p *DNSPublisher) sync(
 	return state.err
 }
 
-// publish adds next to the stored address sets, updates the DNS records, and then replaces the stored sets with
-// next alone. It reports whether the addresses changed.
+// publish updates the DNS records to the addresses in next. It adds next to the stored address sets before the
+// update, and removes the older sets afterwards. It reports whether the addresses changed.
 func (p *DNSPublisher) publish(
 	ctx context.Context, provider dnsrecords.Provider, key recordKey,
 	stored []byte, published [][]netip.Addr, next dnsrecords.Set,

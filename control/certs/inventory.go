@@ -102,7 +102,7 @@ func (c *Inventory) leavesIn(digest bundle.Digest, revision uint64) []*x509.Cert
 	return leaves
 }
 
-// forgetExcept evicts the bundles that no node serves.
+// forgetExcept evicts the cached certificates of all bundles that are not in used.
 func (c *Inventory) forgetExcept(used map[bundle.Digest][]string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -35,8 +35,9 @@ func NewActivator(o Options, name string, r *Revisions, e *Epochs, out *OutOfSer
 	return &Activator{store: o.Store, fleet: o.Fleet, revisions: r, epochs: e, outOfService: out, log: log, logger: o.Logger}
 }
 
-// commitToStore stores the target's revision. It ignores cancellation of ctx, so that a client disconnect
-// does not leave the outcome unknown.
+// commitToStore stores the target's revision. conflict is true if the store rejected the commit with
+// [store.ErrConflict]. commitToStore ignores cancellation of ctx, so that a client disconnect does not leave the
+// outcome unknown.
 func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, next nextRevision) (conflict bool, err error) {
 	ctx = context.WithoutCancel(ctx)
 	// Starting the epoch and committing the revision are separate writes. A crash between them leaves the

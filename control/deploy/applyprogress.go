@@ -47,7 +47,8 @@ func (p *applyProgress) begin(
 		}
 }
 
-// get returns the running or last apply with its nodes sorted by name, or nil.
+// get returns the progress of the running or most recent apply, with nodes sorted by name, or nil if there has
+// been no apply.
 func (p *applyProgress) get() *operatorv1.ApplyProgress {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -30,7 +30,7 @@ func NewClusterName(o Options, initial string) *ClusterName {
 // Get returns the name, or "" if the cluster has none.
 func (c *ClusterName) Get() string { return cmp.Or(string(c.store.Entry(clusterNameKey)), c.initial) }
 
-// Rename stores a new name.
+// Rename validates and stores a new cluster name.
 func (c *ClusterName) Rename(ctx context.Context, name string) error {
 	if err := model.CheckClusterName(name); err != nil {
 		return fmt.Errorf("%w: %w", store.ErrInvalid, err)

@@ -87,8 +87,8 @@ func (r *Revisions) reservedNames(cluster *model.Resources) (problems []teams.Pr
 	return problems
 }
 
-// locate annotates each problem with the position of its route in the config file of own. It returns at most
-// syntax.MaxProblems problems, sorted by line.
+// locate annotates each problem with the position of its route in the owner's config file, own.Document. It
+// returns at most syntax.MaxProblems problems, sorted by line.
 func locate(problems []teams.Problem, own *teams.Config, files config.Files) (out config.Problems) {
 	if len(problems) == 0 {
 		return nil

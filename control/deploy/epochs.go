@@ -120,8 +120,8 @@ func (e *Epochs) nextRelease() (epoch, revision uint64) {
 	return epoch, revision
 }
 
-// supersedeServed starts an epoch with the active revision if a node serves a lost revision. The caller must
-// hold the rollout lock.
+// supersedeServed starts a new epoch with the active revision if a node serves a release that is newer than the
+// store's active release. The caller must hold the rollout lock.
 func (e *Epochs) supersedeServed(ctx context.Context) error {
 	active := e.store.Active()
 	if active == nil || !fleet.Newer(e.NewestServed(), active.Release) {

@@ -319,7 +319,8 @@ func (o *OutOfService) put(ctx context.Context, key string, m proto.Message) err
 	}
 }
 
-// awaitNodes waits up to deliveryTimeout for the connected nodes to apply the latest entry change.
+// awaitNodes waits up to deliveryTimeout for the connected nodes to apply the latest change to the store entry
+// with the given key.
 func (o *OutOfService) awaitNodes(ctx context.Context, key string) *operatorv1.Delivery {
 	set := o.store.EntrySet()
 	waiting, cancel := context.WithTimeout(ctx, deliveryTimeout)

@@ -124,7 +124,8 @@ func (r *Rollouts) rollOut(
 	return result, err
 }
 
-// emitChanges emits an event for each difference from the active revision and returns them.
+// emitChanges emits an event for each difference between next and the active revision, and returns the
+// differences.
 func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) ([]*operatorv1.Change, error) {
 	changes, err := r.revisions.Of(next.team).changes(r.store.Active(), next.state.Resources(next.team))
 	if errors.Is(err, model.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
@@ -140,7 +141,7 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 	return changes, nil
 }
 
-// endDryRun replays recent requests if requested, and withdraws the dry run's target.
+// endDryRun replays recent requests if the replay option is set, and withdraws the dry run's target.
 func (r *Rollouts) endDryRun(
 	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *model.Resources, o *operatorv1.ApplyOptions,
 	emit func(*operatorv1.ApplyEvent),

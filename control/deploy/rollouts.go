@@ -309,7 +309,8 @@ func (r *Rollouts) checkRequest(
 	return request, nil, nil
 }
 
-// resume completes a retried call whose first attempt stored a revision, by waiting for the nodes.
+// resume completes a retried call whose first attempt already stored a revision: it waits for the nodes to
+// activate that revision.
 func (r *Rollouts) resume(
 	ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
@@ -353,7 +354,7 @@ func (r *Rollouts) refused(reason string) *operatorv1.ApplyResult {
 	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, reason)
 }
 
-// result returns a call's result with the currently active revision.
+// result returns an ApplyResult with the given outcome and reason, and the active revision's number and digest.
 func (r *Rollouts) result(outcome operatorv1.ApplyOutcome, reason string) *operatorv1.ApplyResult {
 	result := &operatorv1.ApplyResult{Outcome: outcome, Reason: reason}
 	if active := r.store.Active(); active != nil {

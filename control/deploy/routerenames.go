@@ -146,7 +146,8 @@ func (o *OutOfService) checkWaves(next *model.Resources) error {
 	return err
 }
 
-// closeInRollout applies closeSuccessors to the running wave rollout's revision, if any.
+// closeInRollout copies the maintenance entries of routes that the running wave rollout renames, if there is
+// such a rollout. See closeSuccessors.
 func (o *OutOfService) closeInRollout(ctx context.Context) error {
 	r := o.waves.Running()
 	if r == nil {

@@ -41,7 +41,7 @@ func NewTeams(o Options, r *Rollouts, holders ...TeamHolder) *Teams {
 	return &Teams{Registry: r.revisions.teams, rollouts: r, journal: o.Journal, now: o.Now, holders: holders}
 }
 
-// Cluster returns the addresses that no team may contact.
+// Cluster returns the cluster's own addresses, which no team may contact.
 func (t *Teams) Cluster() *teams.Cluster { return t.rollouts.revisions.addresses() }
 
 // clusterAddresses collects the addresses of the control nodes and nodes.

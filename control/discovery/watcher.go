@@ -87,7 +87,7 @@ func (w *Watcher) Stop() {
 	w.group.Wait()
 }
 
-// Changed returns a channel that is signaled when a list changes. Signals are coalesced.
+// Changed returns a channel that is signaled when an endpoint list changes. Signals are coalesced.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
 // Lists returns the state of each watch, by key.
@@ -182,7 +182,8 @@ func (watch *watch) fail(err error) bool {
 	return old == nil || old.Error() != err.Error()
 }
 
-// accept records a list from the source and reports whether the state changed. The caller holds mu.
+// accept records an endpoint list from the discovery source and reports whether the watch's state changed. The
+// caller holds mu.
 func (w *Watcher) accept(key string, watch *watch, endpoints []model.Endpoint) bool {
 	before := watch.list
 	if len(endpoints) > 0 {

@@ -83,7 +83,7 @@ func (n *Registry) gone(node fleet.Node, gossip string) bool {
 		gossip != "alive" && gossip != "suspect"
 }
 
-// replaceRecord stores next unless the node's record has changed since it was read.
+// replaceRecord stores next unless the node's stored record differs from known.
 func (n *Registry) replaceRecord(ctx context.Context, known, next store.Node) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

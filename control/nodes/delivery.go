@@ -43,7 +43,7 @@ func (d *Delivery) FollowStore() {
 	d.fleet.SetIssued(next)
 }
 
-// Progress reports which nodes have an entry's current value. The result is complete only on the leader.
+// Progress reports which nodes have a store entry's current value. The result is complete only on the leader.
 // Recently disconnected nodes and control nodes count as waiting, because they may be about to reconnect.
 func (d *Delivery) Progress(key string) fleet.IssuedProgress {
 	set := d.store.EntrySet()

@@ -126,7 +126,8 @@ func alreadyDraining(nodes []string) string {
 	return strings.Join(nodes, ", ") + " are draining until restarted or undrained"
 }
 
-// tryBegin sends the command if the node may drain now. Otherwise it returns the nodes that are draining.
+// tryBegin sends the drain command and returns the node's load if the node may drain now. Otherwise it returns
+// the other nodes that are already draining.
 func (d *Drains) tryBegin(ctx context.Context, m *operatorv1.DrainRequest) (load *fleetv1.Load, draining []string, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -182,7 +183,8 @@ func (d *Drains) blockedBy(name string) (draining []string, err error) {
 	return draining, nil
 }
 
-// watch emits the node's load until it is zero or the deadline has passed.
+// watch emits drain events with the node's in-flight request and tunnel counts until both are zero or the
+// deadline has passed.
 func (d *Drains) watch(
 	ctx context.Context, name string, load *fleetv1.Load, deadline time.Duration,
 	emit func(*operatorv1.DrainEvent) error,

@@ -31,8 +31,8 @@ func NewPresence(o Options) *Presence {
 	}
 }
 
-// Nodes returns the registered nodes shown in status, sorted by name. It omits nodes absent for longer than
-// forgetAfter. Since is zero for a node not seen since startup.
+// Nodes returns the registered nodes shown in status, sorted by name. It omits nodes that have been disconnected
+// for longer than forgetAfter. Node.Since is zero for a node that has not been seen since startup.
 func (p *Presence) Nodes() []fleet.Node {
 	return slices.DeleteFunc(p.RegisteredNodes(), p.Forgotten)
 }
@@ -130,7 +130,7 @@ func (p *Presence) NodeWait() time.Duration {
 	return max(ReconnectTime-p.now().Sub(p.started), p.ControlWait())
 }
 
-// ControlWait returns the time remaining for control nodes to reconnect.
+// ControlWait returns the time remaining for the other control nodes to reconnect after a leader election.
 func (p *Presence) ControlWait() time.Duration {
 	return electionReconnectTime - p.now().Sub(p.leadership.LeaderSince())
 }
@@ -159,9 +159,9 @@ func (p *Presence) AwaitNodes(ctx context.Context) error {
 	return p.Await(ctx, p.NodeWait(), func() bool { return len(p.DisconnectedNodes()) > 0 })
 }
 
-// awaitReports is like AwaitNodes but also waits for each node's first report, which reveals whether it is
-// draining. It checks the gossip address, which every report includes, because Listen may be left over from
-// the previous connection.
+// awaitReports is like AwaitNodes but also waits for each node's first report, which reveals whether the node is
+// draining. It detects the report by its gossip address, which every report includes; the Listen field is
+// unsuitable because it may be left over from the previous connection.
 func (p *Presence) awaitReports(ctx context.Context) error {
 	return p.Await(ctx, p.NodeWait(), func() bool {
 		return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool {

@@ -79,8 +79,8 @@ func (n *Registry) voucher(peer identity.Peer) []byte {
 // EndRevokedStreams ends the streams of nodes that are no longer registered, or registered with another key.
 func (n *Registry) EndRevokedStreams() { n.streams.CancelIfRejected(n.CheckRegistered) }
 
-// EndStreamsIfStalled makes the local nodes fail over while this control node cannot store the leader's
-// writes.
+// EndStreamsIfStalled closes the streams of directly connected nodes if this control node cannot store the
+// leader's writes, so that the nodes fail over.
 func (n *Registry) EndStreamsIfStalled() {
 	if n.leadership.Stalled() {
 		n.streams.CancelIfRejected(func(identity.Peer) error { return ErrCannotFollow })

@@ -31,6 +31,7 @@ type Peers interface {
 	// Announce stores this control node's addresses through any peer. It may return [ErrRemoved],
 	// [ErrDuplicateIdentity] or [ErrUnreachable].
 	Announce(ctx context.Context, endpoint string, m *replicav1.AnnounceRequest) error
-	// Verdicts returns the backend states reported by the nodes connected to endpoint.
+	// Verdicts returns the backend health states reported by the nodes that are connected to the control node at
+	// endpoint.
 	Verdicts(ctx context.Context, endpoint string) ([]*replicav1.NodeVerdict, error)
 }

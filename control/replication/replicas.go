@@ -22,7 +22,7 @@ type Replicas struct {
 	logger     *slog.Logger
 }
 
-// NewReplicas returns a Replicas. The caller runs RunLeader and FollowLeader.
+// NewReplicas returns a Replicas. The caller must run RunLeader and FollowLeader.
 func NewReplicas(o Options, l *Leadership, a *Announcer) *Replicas {
 	return &Replicas{announcer: a, store: o.Store, fleet: o.Fleet, leadership: l, peers: o.Peers, now: o.Now, logger: o.Logger}
 }
@@ -134,7 +134,7 @@ func (r *Replicas) FollowLeader(ctx context.Context) {
 }
 
 const (
-	// shortStream is the minimum lifetime of a healthy stream to the leader.
+	// shortStream is the duration that a stream to the leader must exceed to count as healthy.
 	shortStream     = time.Second
 	maxShortStreams = 3
 )

@@ -145,8 +145,8 @@ var backendStates = map[fleetv1.BackendState]string{
 	fleetv1.BackendState_BACKEND_STATE_EJECTED:     "ejected",
 }
 
-// summarize sets the row's state to the most commonly reported one, breaking ties in favor of the worse
-// state. If nodes disagree, it also lists each node's state.
+// summarize sets the row's state to the most commonly reported state, breaking ties in favor of the worse state.
+// If nodes disagree, it also lists each node's state.
 func summarize(row *operatorv1.BackendSummary, verdicts []fleet.Verdict) {
 	byState := map[string][]fleet.Verdict{}
 	for _, v := range verdicts {

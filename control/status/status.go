@@ -197,8 +197,8 @@ func joinNotes(note, more string) string { return strings.TrimPrefix(note+"; "+m
 
 const notInGossip = "not yet seen by gossip"
 
-// withoutGossip returns the gossip state to display for a node that is not a gossip member. A connected node
-// may still be joining, or its gossip port may be blocked.
+// withoutGossip returns the gossip state and status note to display for a node that is not a gossip member. A
+// connected node may still be joining, or its gossip port may be blocked.
 func withoutGossip(n fleet.Node, note string) (gossip, withNote string) {
 	switch {
 	case n.Connected && note == "":

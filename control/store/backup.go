@@ -177,7 +177,7 @@ func readBackupHeader(r io.Reader) (*storev1.BackupHeader, error) {
 	return header, nil
 }
 
-// Restoration is a fully read backup, ready to be restored.
+// Restoration is a backup that has been read in full and is ready to be restored.
 type Restoration struct {
 	Info BackupInfo
 	// Merge previews the effect of a restore, as of the time the backup was read.
@@ -309,7 +309,7 @@ func (s *Store) Restore(
 // restoreTimeout is the maximum time to wait for a majority to receive the restored state.
 const restoreTimeout = 2 * time.Minute
 
-// carryOver merges s into next, the state read from a backup.
+// carryOver merges the current state s into next, the state read from a backup.
 func (s *state) carryOver(next *state) {
 	access, merge := mergeAccess(s, next)
 	next.nodes, next.tokens, next.trail = access.nodes, access.tokens, access.trail

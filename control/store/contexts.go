@@ -26,7 +26,7 @@ type Context struct {
 type Revocation struct {
 	Name  string
 	Until time.Time
-	// Ends is when the last of those certificates expires and the revocation can be dropped.
+	// Ends is when the last revoked certificate expires, after which the revocation can be dropped.
 	Ends time.Time
 }
 

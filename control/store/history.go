@@ -20,7 +20,8 @@ type version struct {
 	// Set only for past versions.
 	reverse bundle.Delta
 	bytes   int // size of reverse and packed
-	// Set only for archived versions; content reads reverse and packed from file.
+	// file and seal are set only for archived versions, whose reverse and packed fields are read from file by
+	// the content method.
 	file *os.File
 	seal *sealer
 }

@@ -27,7 +27,7 @@ func (r Revision) follows(previous Revision) bool { return r.Parent == previous.
 
 func (r Revision) hasGap() bool { return r.Number > r.Parent+1 }
 
-// skipsNumbers reports whether a command commits a revision after a gap.
+// skipsNumbers reports whether c commits a revision whose number exceeds its parent's by more than 1.
 func skipsNumbers(c *storev1.Command) bool {
 	m := c.GetCommitRevision().GetRevision()
 	if m == nil {

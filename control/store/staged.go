@@ -45,7 +45,8 @@ func (s *Store) Stage(ctx context.Context, p Proposal) ([]byte, error) {
 // CheckRollout returns [ErrTooOld] if any control node lacks support for wave rollouts.
 func (s *Store) CheckRollout() error { return s.Replica.checkVersion(rolloutVersion) }
 
-// Staged returns the content stored by [Store.Stage]. It fails if another revision has replaced it.
+// Staged returns the bundle and config stored by [Store.Stage]. It fails if another revision has replaced the
+// staged revision.
 func (s *Store) Staged(id []byte) (*bundle.Bundle, []byte, error) {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()

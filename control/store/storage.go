@@ -106,8 +106,8 @@ const (
 // hung write.
 func (s *storage) age() time.Duration { return s.clock().Sub(s.opened) }
 
-// timed runs a write of size bytes under the hang watchdog. The start time is shifted to allow more time for
-// large writes.
+// timed runs a write of size bytes under the disk hang watchdog. It postpones the recorded start time in
+// proportion to size, so that large writes get more time.
 func (s *storage) timed(what, size int, write func() error) error {
 	if s.before != nil {
 		if err := s.before(); err != nil {
@@ -119,7 +119,7 @@ func (s *storage) timed(what, size int, write func() error) error {
 	return write()
 }
 
-// Close waits for the watchdog and closes the disk.
+// Close waits for the watchdog to exit and closes the on-disk store.
 func (s *storage) Close() error {
 	s.watching.Wait()
 	return s.disk.Close()

@@ -126,7 +126,7 @@ func (s *Store) beginUpload(ctx context.Context) (end func(), err error) {
 	}
 }
 
-// upload writes the missing parts.
+// upload proposes the parts of a revision that the store does not have yet.
 func (s *Store) upload(ctx context.Context, parts []*storev1.UploadPart, sha256 []byte) error {
 	held := s.machine.uploaded(sha256)
 	for _, part := range parts {

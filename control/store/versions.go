@@ -60,7 +60,7 @@ func currentVersions() versions {
 	}}
 }
 
-// of returns the lowest version that supports c.
+// of returns the lowest command version that supports c.
 func (v versions) of(c *storev1.Command) uint32 {
 	if strings.HasPrefix(c.GetPutEntry().GetEntry().GetKey(), rolloutPrefix) {
 		return rolloutVersion

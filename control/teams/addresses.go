@@ -41,9 +41,9 @@ func (c *Cluster) add(ports *map[uint32]bool, address string) {
 	}
 }
 
-// owns reports whether a canonical host and port may refer to the cluster. Any host name could resolve to a
-// cluster address, so all names are rejected on management ports. This does not apply to listener ports,
-// because ports such as 443 are too common.
+// owns reports whether a canonical host and port may refer to the cluster itself. Any host name could resolve to
+// a cluster address, so on management ports every host name counts as the cluster. This does not apply to
+// listener ports, because ports such as 443 are too common.
 func (c *Cluster) owns(host string, ip netip.Addr, port uint32) bool {
 	local := c.machines[host] || ip.IsLoopback() || ip.IsUnspecified() ||
 		!ip.IsValid() && (host == "localhost" || strings.HasSuffix(host, ".localhost") || isNumeric(host))
@@ -120,7 +120,7 @@ func (g Grant) checkURL(c *Cluster, text string, refers bool) error {
 	return g.CheckEndpoint(c, net.JoinHostPort(u.Hostname(), port))
 }
 
-// checkAllowed returns an error unless Allow covers a name of the given kind.
+// checkAllowed returns an error unless an item of the given kind in g.Allow matches name.
 func (g Grant) checkAllowed(kind, name string) error {
 	for _, item := range g.Allow {
 		pattern, ok := strings.CutPrefix(item, kind+":")

@@ -15,7 +15,7 @@ type fieldClasses struct {
 	// checked fields select requests or refer to something outside the route. Either Check validates them
 	// against the grant, or NewConfig scopes them to the team.
 	checked string
-	// denied fields are reserved for the cluster's config.
+	// denied lists the fields that only the cluster's config may set.
 	denied string
 }
 

@@ -27,7 +27,8 @@ type Grant struct {
 	Hosts []string
 	// Paths holds path prefixes, which apply to every host. If it is empty, all paths are granted.
 	Paths []string
-	// Backends holds networks, host names and wildcards. If it is empty, any address is allowed.
+	// Backends lists the networks, host names and wildcards that the team may use as backends. If it is empty,
+	// any address is allowed.
 	Backends []string
 	// Allow holds the sockets, directories and discovery names that the team may use, as KIND:NAME.
 	Allow []string

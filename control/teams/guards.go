@@ -148,7 +148,8 @@ func (c *clusterRules) guardedNear(host string) iter.Seq[*rule] {
 	}
 }
 
-// shields reports whether a rule in x outranks t for every request that matches both t and g.
+// shields reports whether some rule in x takes precedence over rule t for every request that matches both t and
+// rule g.
 func shields(x ruleIndex, t, g *rule) bool {
 	for r := range x.containing(t.host, g) {
 		if r.outranks(t) && (r.count == 0 || r.conditions == t.conditions || r.conditions == g.conditions) {

@@ -143,8 +143,8 @@ func (j *joiner) replace(t *rule) {
 	}
 }
 
-// protect adds the cluster's guards to a team's routes. It returns the rules of those routes and of any
-// derived routes.
+// protect adds the cluster's access control options (guards) to a team's routes. It returns the rules of those
+// routes and of any derived routes.
 func (j *joiner) protect(c *Config, rules []*rule) []*rule {
 	rules = j.cluster.assignGuards(rules, j.errorf)
 	first := make(map[string]guard, len(c.Resources.Routes))

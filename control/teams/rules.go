@@ -84,7 +84,7 @@ type place struct {
 
 func (r *rule) place() place { return place{r.host, r.match, r.path} }
 
-// ruleIndex finds rules by their place.
+// ruleIndex indexes rules by host, path match type and path.
 type ruleIndex map[place][]*rule
 
 func (x ruleIndex) add(r *rule) { x[r.place()] = append(x[r.place()], r) }

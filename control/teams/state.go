@@ -70,8 +70,8 @@ func poolNames(route *resourcev1.Route) []*string {
 	return names
 }
 
-// takeReferenced replaces r's files and texts with those in from that r's routes and listener reference. Files
-// and texts are keyed by hash, so two owners share an item only if both supplied its content.
+// takeReferenced replaces r's files and texts with the entries of from that are referenced by r's routes and
+// listener. Files and texts are keyed by hash, so two owners share an item only if both supplied its content.
 func takeReferenced(r, from *model.Resources) {
 	files, texts := map[string][]byte{}, map[string]*resourcev1.Text{}
 	addPages := func(pages []*resourcev1.ErrorPage) {

@@ -25,8 +25,8 @@ const (
 // IsJoined reports whether a revision's document holds team configs.
 func IsJoined(document []byte) bool { return bytes.HasPrefix(document, []byte(headerPrefix)) }
 
-// Document returns the document to store with joined, the result of Join, so that [Split] can recover s.
-// Without teams, it is the cluster's config file.
+// Document returns the serialized config to store alongside joined, the result of Join, so that [Split] can
+// recover s. Without teams, it returns the cluster's config file.
 func (s State) Document(joined *model.Resources) ([]byte, error) {
 	if !s.HasTeams() {
 		return s[""].Document, nil

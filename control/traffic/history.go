@@ -35,7 +35,8 @@ type history struct {
 	// series holds the points of closed steps, oldest first. Idle routes and backends have a point only in
 	// partial steps.
 	series [kinds]map[string][]point
-	// partial records, by step start time, the kinds of subject for which a closed step has incomplete data.
+	// partial records which kinds of series have incomplete data in each closed time step, keyed by the step's
+	// start time.
 	partial map[uint32][kinds]bool
 }
 
@@ -59,8 +60,8 @@ func (h *history) add(r *round, bounds []float64) {
 	h.open.merge(&r.period)
 }
 
-// close converts the open step to points. If the series limit is reached, the subjects with the most requests
-// get the remaining slots.
+// close ends the current time step and appends its data points to the time series. If the series limit is
+// reached, the subjects with the most requests get the remaining slots.
 func (h *history) close(bounds []float64) {
 	if len(h.open.tallies) == 0 {
 		return
@@ -113,7 +114,8 @@ func (h *history) append(points []point, p point) []point {
 	return append(points, p)
 }
 
-// evict drops a series. Its steps become partial, so that the subject does not appear to have been idle.
+// evict drops a series and marks its time steps as partial, so that the missing data is not mistaken for a
+// period without traffic.
 func (h *history) evict(k kind, name string) {
 	for _, p := range h.series[k][name] {
 		partial := h.partial[p.time]
@@ -123,7 +125,7 @@ func (h *history) evict(k kind, name string) {
 	delete(h.series[k], name)
 }
 
-// trim drops expired steps, and future steps left by a backward clock jump.
+// trim drops expired data points, and points that lie in the future because the clock jumped backward.
 func (h *history) trim() {
 	expired := func(time uint32) bool { return time+h.span <= h.start || time >= h.start }
 	maps.DeleteFunc(h.partial, func(time uint32, _ [kinds]bool) bool { return expired(time) })
@@ -136,7 +138,7 @@ func (h *history) trim() {
 	}
 }
 
-// points returns a subject's points, including the open step.
+// points returns the data points of subject s, including the point for the current, incomplete interval.
 func (h *history) points(now time.Time, s subject, bounds []float64) (out []*operatorv1.TrafficPoint) {
 	add := func(time uint32, r rates) {
 		if int64(time+h.span) > now.Unix() {

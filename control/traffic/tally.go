@@ -18,7 +18,8 @@ const (
 // buckets is the number of buckets in a node's latency histogram.
 const buckets = 16
 
-// tally counts a subject's requests across nodes.
+// tally holds the request counts of one subject (the cluster, a node, a route, a backend or an endpoint), summed
+// across nodes.
 type tally struct {
 	seconds float32 // total time that the subject was listed
 	counts  [counters]float32

@@ -72,7 +72,7 @@ func writeOverlay(out string) error {
 	return os.WriteFile(filepath.Join(out, "overlay.json"), overlay, 0o644)
 }
 
-// instrument returns the file with the calls inserted, or nil if it needs none.
+// instrument returns the file's source with jitter calls inserted, or nil if the file needs no instrumentation.
 func instrument(path string) ([]byte, error) {
 	source, err := os.ReadFile(path)
 	if err != nil {

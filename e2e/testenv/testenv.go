@@ -27,7 +27,8 @@ func Soak(t testing.TB) {
 	}
 }
 
-// SkipIfRace skips a test that the race detector would distort. Both tiers also run without the detector.
+// SkipIfRace skips a test whose results the race detector would distort. The short and long test tiers both also
+// run without the detector.
 func SkipIfRace(t testing.TB, reason string) {
 	t.Helper()
 	if Race {

@@ -43,7 +43,7 @@ import (
 type Options struct {
 	// Node is required. Only the agent may change it.
 	Node *node.Node
-	// Identity is required.
+	// Identity holds the node's credentials. It is required.
 	Identity *Identity
 	// Controls lists at least one control node address. The agent also uses addresses learned over the
 	// stream.

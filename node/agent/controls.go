@@ -27,8 +27,8 @@ type controlRound struct {
 	several bool
 }
 
-// next returns the remaining addresses of this round in dialing order. A new round avoids starting with the
-// most recently used address.
+// next returns the control node addresses not yet tried in this round, in dialing order. A new round avoids
+// starting with the most recently used address.
 func (c *controlRound) next(known ...[]string) []string {
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(known...))))
 	c.several = len(all) > 1

@@ -208,7 +208,7 @@ func (a *Agent) useMaintenance() error {
 	return errors.Join(append(problems, err)...)
 }
 
-// decodeIssued calls use for each entry with the given prefix, in key order.
+// decodeIssued unmarshals each entry whose key has the given prefix and calls use with the result, in key order.
 func decodeIssued[M any, P interface {
 	*M
 	proto.Message

@@ -31,7 +31,8 @@ func (a *Agent) usePurges(before map[string][]byte) error {
 	return err
 }
 
-// onlyPurgesDiffer reports whether two sets of issued entries are equal apart from purges.
+// onlyPurgesDiffer reports whether two versions of the issued state differ in their cache purges and in nothing
+// else.
 func onlyPurgesDiffer(before, next map[string][]byte) bool {
 	for _, entries := range []map[string][]byte{before, next} {
 		for key := range entries {

@@ -118,7 +118,7 @@ func (id *Identity) ReleaseKeys() [][]byte {
 	return [][]byte{id.ReleaseKey}
 }
 
-// diskKeys returns the keys that verify the bundles on this disk, newest first.
+// diskKeys returns the release keys that verify the bundles stored on the node's disk, newest first.
 func (id *Identity) diskKeys() (keys [][]byte) {
 	for _, key := range slices.Concat(id.ReleaseKeys(), id.releaseKeys.Trusted, id.releaseKeys.Former) {
 		if !containsKey(keys, key) {

@@ -47,9 +47,9 @@ func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.R
 	return stored, skipped != nil
 }
 
-// saveRollback updates the disk for an active candidate that could not be staged. It ensures, without writing
-// a file, that a restart serves the same content, or at least does not serve the replaced release. It never
-// removes the only bundle on disk.
+// saveRollback updates the bundle directory when the activated candidate c could not be staged on disk. It
+// ensures, without writing a file, that a restart serves the same content, or at least does not serve the
+// replaced release. It never removes the only bundle on disk.
 func (a *Agent) saveRollback(c *candidate, replaced *fleetv1.Release) {
 	m := &a.disk
 	stored, previous := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, c.release) })

@@ -201,8 +201,8 @@ func (s *session) sendFailure(err error) error {
 	}
 }
 
-// leave announces that the node is leaving, and waits until the control node or limitShutdown closes the
-// stream.
+// leave announces that the node is leaving, and waits until the stream is closed, either by the control node or
+// by limitShutdown.
 func (s *session) leave() error {
 	if s.agent.isReplaced() {
 		return s.awaitReplacement()
@@ -373,7 +373,8 @@ func (s *session) renewIfDue(ctx context.Context, id *Identity) bool {
 	return renewed
 }
 
-// renew replaces the certificate in id if it is past half its lifetime or the issuing CA has changed.
+// renew replaces the certificate in id if it is past half its lifetime or the issuing CA has changed, and
+// reports whether it did.
 func (s *session) renew(ctx context.Context, id *Identity) (bool, error) {
 	replaced := s.authority != nil && !bytes.Equal(s.authority, id.authority())
 	if !s.agent.renewalDue(id) && !replaced {

@@ -53,7 +53,7 @@ func (k *siteKeeper) fetch(ctx context.Context, ids []site.ID, from sitestore.Se
 	return nil
 }
 
-// collectSites deletes unused sites until ctx is done.
+// collectSites periodically deletes the files of unused sites until ctx is done.
 func (a *Agent) collectSites(ctx context.Context) {
 	ticker := time.NewTicker(collectInterval)
 	defer ticker.Stop()

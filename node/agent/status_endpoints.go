@@ -46,7 +46,8 @@ func (s *session) endpointChanges(key backendKey, endpoints []node.EndpointStatu
 	return changes
 }
 
-// reportPause returns the minimum time between two reports of changes.
+// reportPause returns the minimum interval between two reports of status changes. The interval grows with the
+// number of reported endpoints.
 func (s *session) reportPause() time.Duration {
 	var pause time.Duration
 	for _, endpoints := range s.reportedEndpoints {

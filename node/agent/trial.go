@@ -69,7 +69,7 @@ func (t *trial) covers(release *fleetv1.Release) bool {
 	return t.isMarked(release)
 }
 
-// isMarked is like covers, but the caller holds mu.
+// isMarked reports whether the trial marker refers to release. The caller holds mu.
 func (t *trial) isMarked(release *fleetv1.Release) bool {
 	return t.mark != nil && sameRelease(t.mark.Release, release)
 }

@@ -24,7 +24,7 @@ const (
 	NumUses
 )
 
-// String returns the metric label of the use.
+// String returns the metric label value for u.
 func (u Use) String() string {
 	return [NumUses]string{"windows", "encoders", "copies", "bodies", "requests"}[u]
 }
@@ -35,9 +35,9 @@ var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85,
 const (
 	// DefaultCap is the default limit of each use except Requests, in bytes.
 	DefaultCap = 256 << 20
-	// reservePercent is the percentage of the budget reserved for requests on routes that hold at most a
-	// quarter of the reserve. The reserve remains available when forced claims have pushed other routes
-	// beyond their shares.
+	// reservePercent is the percentage of the memory budget reserved for requests on low-usage routes, meaning
+	// routes that hold at most a quarter of the reserve. The reserve remains available even when forced claims
+	// have pushed other routes beyond their shares.
 	reservePercent = 4
 	// A route may hold routeFactor times the remaining free memory, and each of its clients may hold
 	// clientFactor times that memory. Without contention, this amounts to 7/8 and 3/4 of a Use's limit,
@@ -59,10 +59,10 @@ type Budget struct {
 	clients  map[client]Amounts
 }
 
-// Amounts holds a byte count for each use.
+// Amounts holds a byte count for each [Use].
 type Amounts [NumUses]int64
 
-// Total returns the sum of all uses.
+// Total returns the byte count summed over all uses.
 func (a Amounts) Total() (sum int64) {
 	for _, n := range a {
 		sum += n
@@ -120,7 +120,7 @@ func (c client) network() client {
 	return c
 }
 
-// allows reports whether c may claim n more bytes. The caller holds mu.
+// allows reports whether c may claim n more bytes of the memory budget. The caller holds mu.
 func (b *Budget) allows(c client, use Use, n int64) bool {
 	total := b.used.Total() + n
 	free := b.limit/100*ceilings[use] - total
@@ -138,8 +138,8 @@ func (b *Budget) allows(c client, use Use, n int64) bool {
 		left := b.useCap - b.used[use] - n
 		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/4, route[use], own[use]))
 	}
-	// Windows, Encoders and Copies are optional but cannot be revoked once granted, so each is limited to a
-	// quarter of the budget to leave room for requests.
+	// Memory claims for the Windows, Encoders and Copies uses are optional but cannot be revoked once granted,
+	// so each use is limited to a quarter of the budget to leave room for requests.
 	return fair(min(free, min(b.useCap, b.limit/4)-b.used[use]-n), route[use], own[use])
 }
 
@@ -149,7 +149,7 @@ func (b *Budget) reserveAllows(c client, use Use, n int64) bool {
 	return use == Requests && b.reserved+n <= reserve && b.routes[c.route].Total()+n <= reserve/4
 }
 
-// add records n bytes, which may be negative. The caller holds mu.
+// add adjusts the memory charged to client c and its route by n bytes. n may be negative. The caller holds mu.
 func (b *Budget) add(c client, use Use, n int64) {
 	b.used[use] += n
 	addTo(b.routes, c.route, use, n)

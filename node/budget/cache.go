@@ -2,8 +2,8 @@ package budget
 
 import "math"
 
-// The response cache makes no claims, because it can release memory at any time. It may use half of the budget,
-// minus the claimed bytes. All methods in this file accept a nil Budget.
+// The response cache makes no memory budget claims, because it can release memory at any time. It may use half
+// of the budget, minus the claimed bytes. All methods in this file accept a nil Budget.
 
 // CacheLimit returns the number of bytes that the cache may use now.
 func (b *Budget) CacheLimit() int64 {
@@ -32,7 +32,8 @@ func (b *Budget) Cached() int64 {
 	return b.cached.Load()
 }
 
-// CacheTooLarge returns a channel that receives a value when claims have pushed the limit below the cache's size.
+// CacheTooLarge returns a channel that receives a value when memory budget claims have reduced the cache's size
+// limit below its current size.
 func (b *Budget) CacheTooLarge() <-chan struct{} {
 	if b == nil {
 		return nil
@@ -40,7 +41,7 @@ func (b *Budget) CacheTooLarge() <-chan struct{} {
 	return b.cacheTooLarge
 }
 
-// checkCache signals CacheTooLarge if necessary. The caller holds mu.
+// checkCache signals CacheTooLarge if the cache exceeds its size limit. The caller holds mu.
 func (b *Budget) checkCache() {
 	if b.cached.Load() > b.cacheLimit() {
 		select {

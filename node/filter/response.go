@@ -27,14 +27,15 @@ type Response struct {
 	// Body is the complete body, unless Streamed is set. The engine adds Content-Length.
 	Body []byte
 
-	// Streamed reports whether the body is read while it is sent, from the backend or from Reader.
+	// Streamed reports whether the body is streamed from the backend or from Reader, rather than held in Body.
 	Streamed bool
 	// Reader is the body of a streamed response from a source. The engine closes it.
 	Reader io.ReadCloser
 	// Length is the size of a streamed body in bytes, or -1 if it is unknown.
 	Length int64
 
-	// Private makes the engine forbid shared caching, regardless of later changes to Cache-Control.
+	// Private makes the proxy mark the response as not storable by shared caches, regardless of later changes to
+	// Cache-Control.
 	Private bool
 
 	// Message is the client-facing text of an Error. Err is the cause, for logs; it may be nil.

@@ -21,8 +21,8 @@ const maxInterims = 64
 
 var errTooManyInterims = errors.New("too many 1xx responses")
 
-// send makes attempts until one succeeds or must not be retried. On success, fw.response is the final head and
-// fw.attempt.conn carries its body.
+// send forwards the request, retrying until an attempt succeeds or the failure is not retryable. On success,
+// fw.response holds the final response head, and the body is read from fw.attempt.conn.
 func (fw *forwarder) send() *Failure {
 	b := fw.loginBackend()
 	if b == nil {
@@ -176,8 +176,8 @@ func (fw *forwarder) closedWhileIdle(f *Failure) bool {
 // for this request's response. Nothing was sent.
 var errStaleConn = &Failure{Class: ClassUpstreamBefore, unsent: true}
 
-// connect reuses an idle connection or opens a new one. sendRequest checks whether an idle connection is
-// still usable. A new connection may change fw.attempt.backend.
+// connect reuses an idle backend connection or opens a new connection. sendRequest checks whether an idle
+// connection is still usable. Opening a new connection may change fw.attempt.backend.
 func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	if c := fw.login.conn; c != nil {
 		fw.login.conn = nil
@@ -222,7 +222,7 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	return fw.use(c)
 }
 
-// use makes c the attempt's connection.
+// use sets c as the current attempt's backend connection.
 func (fw *forwarder) use(c *upstream.Conn) *Failure {
 	if s, ok := c.Conn.(*http2.Conn); ok {
 		s.ChargeTo(fw.Owner())
@@ -263,7 +263,8 @@ func (fw *forwarder) closeBackend() {
 	fw.attempt.conn = nil
 }
 
-// endBackend returns the connection to the pool, or closes it if it cannot be reused.
+// endBackend returns the backend connection to the pool, or closes it if fine is false or the connection cannot
+// be reused.
 func (fw *forwarder) endBackend(fine bool) {
 	if fw.attempt.conn == nil {
 		return

@@ -46,7 +46,8 @@ func (u *upload) bufferBody(limit int64) *Failure {
 	return f
 }
 
-// readWholeBody reads the unframed body into u.kept. It returns errTooLong after limit bytes.
+// readWholeBody reads the request body, without framing, into u.kept. It returns errTooLong if the body exceeds
+// limit bytes.
 func (u *upload) readWholeBody(limit int64) *Failure {
 	u.req.downstream.Rewind(true)
 	u.source = u.newSource(deadline.Never)

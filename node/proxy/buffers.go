@@ -6,7 +6,7 @@ import "github.com/pyserve/pyserve/node/wire/http1"
 const (
 	// ClientBufferSize holds a typical request head and the start of its body.
 	ClientBufferSize = 32 << 10
-	// backendBufferSize includes http1.Headroom.
+	// backendBufferSize is the size of the buffer for backend responses, including http1.Headroom.
 	backendBufferSize = 36 << 10
 	// HeadBufferSize is the initial size of a buffer for outgoing heads.
 	HeadBufferSize = 4 << 10

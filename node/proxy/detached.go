@@ -16,7 +16,8 @@ import (
 const (
 	// maxDetached limits the number of requests running without a client.
 	maxDetached = 256
-	// detachedTimeout applies to routes without timeouts.request, since there is no client to cancel the request.
+	// detachedTimeout is the timeout for a detached request on a route without timeouts.request. Such a request
+	// has no client to cancel it.
 	detachedTimeout = 2 * time.Minute
 )
 

@@ -14,8 +14,8 @@ import (
 
 // RequestBody is a request body as the client sends it.
 type RequestBody interface {
-	// Rewind restarts the body. Only Buffered and EndsWithin may have been called before. If unframed is set, later
-	// calls return the data without chunk framing.
+	// Rewind restarts reading from the beginning of the body. It is valid only if no method other than Buffered
+	// or EndsWithin has been called. If unframed is set, later reads return the data without chunk framing.
 	Rewind(unframed bool)
 	// Buffered returns the next buffered bytes, framed for the backend, or nil. It does not block. done is
 	// true for the final bytes. wire is valid until the next call.

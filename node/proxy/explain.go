@@ -46,7 +46,8 @@ type Explanation struct {
 	Fields []string
 	// Cache describes how the route's cache would handle the request. It is empty without a cache.
 	Cache string
-	// Own reports whether one of the route's sources responds.
+	// Own reports whether the response comes from one of the route's response sources rather than from a
+	// backend.
 	Own bool
 	// Backend is the address of the next backend to be selected; with some policies it is only one of the
 	// candidates. Stuck reports whether a sticky cookie selects it.
@@ -115,7 +116,7 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	return e
 }
 
-// explained is the Downstream used by Explain.
+// explained is the Downstream implementation that Explain uses in place of a client connection.
 type explained struct {
 	Downstream // always nil; the promoted methods are never called
 	x          *Exchange
@@ -242,8 +243,8 @@ func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	return nil
 }
 
-// filtered records the route's request filters and runs those that Explain need not skip, until a filter ends
-// the request.
+// filtered records the route's request filters in e and runs them until one ends the request, omitting the
+// filters that Explain skips. It returns the failure from sending that filter's response, if any.
 func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
 	for _, f := range x.route.filters.request {
 		if e.Admission = append(e.Admission, f.key); e.EndedBy != "" || e.skips(x, f.key, f.filter) {

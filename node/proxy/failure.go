@@ -32,7 +32,7 @@ const (
 	ClassOurs Class = "ours"
 )
 
-// Classes returns all classes, in the meter's order.
+// Classes returns all failure classes, in the order in which package meter indexes them.
 func Classes() []string {
 	return []string{string(ClassClient), string(ClassUpstreamBefore), string(ClassUpstreamAfter), string(ClassOurs)}
 }
@@ -227,7 +227,7 @@ func RejectReasons() []string {
 	return reasons
 }
 
-// HeadFailure returns the failure for a head that cannot be written.
+// HeadFailure returns the Failure for an error in writing a message head.
 func HeadFailure(err error) *Failure {
 	if errors.Is(err, filter.ErrTooLong) {
 		return refused(http.StatusRequestHeaderFieldsTooLarge, filter.TooLongMessage, err)

@@ -66,8 +66,8 @@ func (req *request) grpcTimeout() time.Duration {
 
 var defaultResponseHeader = model.TimeoutsOf(nil).ResponseHeader
 
-// responseHeaderTimeout returns the response header timeout, or 0 for no limit. gRPC servers send their
-// headers with the first message, so for a call the client's deadline or a longer idle timeout overrides the
+// responseHeaderTimeout returns the response header timeout, or 0 for no limit. gRPC servers send their headers
+// with the first message, so for a gRPC call the client's deadline or a longer idle timeout overrides the
 // default.
 func (req *request) responseHeaderTimeout() time.Duration {
 	t := &req.route.timeouts
@@ -100,7 +100,7 @@ const grpcStatusField = "grpc-status"
 // gRPC status codes.
 const statusDeadlineExceeded, statusResourceExhausted, statusUnavailable = 4, 8, 14
 
-// callExpired reports whether the client's deadline for a call has passed.
+// callExpired reports whether the client's deadline for a gRPC call has passed.
 func (req *request) callExpired() bool {
 	d := req.grpcTimeout()
 	if d == 0 || req.route == nil {
@@ -123,7 +123,7 @@ func (req *request) lateStatus(f *Failure) int {
 	return statusUnavailable
 }
 
-// lateMessage returns the message for a status returned by lateStatus.
+// lateMessage returns the gRPC error message for a status code returned by lateStatus.
 func (req *request) lateMessage(status int) string {
 	message := "The call was interrupted."
 	switch status {

@@ -17,7 +17,8 @@ import (
 const (
 	// maxMeasured is the maximum size in bytes of a body buffered for a backend that requires Content-Length.
 	maxMeasured = 1 << 20
-	// lengthTimeout is the time to wait for the end of a body while the backend's HTTP version is unknown.
+	// lengthTimeout is how long to wait for the end of a chunked request body if the backend's HTTP version is
+	// unknown.
 	lengthTimeout = 200 * time.Millisecond
 )
 
@@ -50,7 +51,8 @@ func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 	return nil
 }
 
-// dechunkKept removes the chunk framing from u.kept, unless the body has trailers that b may accept.
+// dechunkKept removes the chunk framing from the buffered body in u.kept, unless the body has trailers that
+// backend b may accept.
 func (u *upload) dechunkKept(b *upstream.Backend) *Failure {
 	data, body := make([]byte, 0, len(u.kept.wire)), new(http1.Body)
 	body.Reset(&u.req.Request.Head)

@@ -11,8 +11,8 @@ import (
 type HTTPSRedirect struct {
 	// Port is the port of the https URL.
 	Port int
-	// Covers reports whether a certificate covers host, which is in [route.CanonicalHost] form. It is called
-	// concurrently.
+	// Covers reports whether a certificate covers host, which is in [route.CanonicalHost] form. It must be safe
+	// for concurrent use.
 	Covers func(host []byte) bool
 }
 

@@ -58,8 +58,8 @@ func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *up
 			return one, conn
 		}
 		if timeout == nil {
-			// Measure the timeout from when the current request acquired the connection, so that an event stream
-			// delays a web page only once.
+			// Measure the timeout from when the request that holds the connection acquired it, so that a
+			// long-lived event stream delays a web page's other requests only once.
 			timer := time.NewTimer(loginTimeout - time.Since(one.since))
 			defer timer.Stop()
 			timeout = timer.C
@@ -106,8 +106,8 @@ func (l *Logins) idle(fits func(*login) bool) (one *login, conn *upstream.Conn, 
 	return &last, nil, l.freed
 }
 
-// keep reserves a connection for the client's next request. used is the login that take returned for the
-// current request, or nil.
+// keep reserves the backend connection of the login one for the client's next request. used is the login that
+// take returned for the current request, or nil.
 func (l *Logins) keep(used *login, one login) {
 	l.some.Store(true)
 	l.mu.Lock()

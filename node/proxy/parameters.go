@@ -28,8 +28,8 @@ func (t *Table) findByPath(host, path []byte, r route.Request, method []byte) (f
 	return other, bare, true, nil
 }
 
-// hasRestrictionsOf reports whether r has all of other's restrictions. A route that responds with 404
-// counts as no route.
+// hasRestrictionsOf reports whether r has all of other's access restrictions. If other responds with a fixed
+// 404, it is treated as a nonexistent route, and the result is true.
 func (r *Route) hasRestrictionsOf(other *Route) bool {
 	if other.refuses() {
 		return r.refuses() || other.fixedStatus == http.StatusNotFound

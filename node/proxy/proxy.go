@@ -54,14 +54,14 @@ type Table struct {
 	Restrictions Restrictions
 }
 
-// Source provides the table for each request of a listener.
+// Source provides the routing table for each request on a listener.
 type Source interface {
 	// Pin returns the current table, which is nil before the first config, and a function to call when the request
 	// ends. It is called concurrently.
 	Pin() (table *Table, unpin func())
 }
 
-// Tunnels owns connections after an upgrade.
+// Tunnels takes ownership of the client and backend connections after a protocol upgrade.
 type Tunnels interface {
 	// Start joins the two connections without blocking, or closes them on error. The tunnel's owner is a TunnelOwner.
 	Start(tunnel.Tunnel) error

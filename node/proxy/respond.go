@@ -171,7 +171,8 @@ func (x *Exchange) backendResponse() *filter.Response {
 	return r
 }
 
-// relayResponse sends the result of backendResponse.
+// relayResponse applies the response filters to r, the response returned by backendResponse, and sends it to the
+// client.
 func (x *Exchange) relayResponse(r *filter.Response) *Failure {
 	a := &x.backend.response
 	if f := x.filterResponse(r); f != nil {

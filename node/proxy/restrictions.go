@@ -99,7 +99,8 @@ func (t *Table) conflictingRoute(found *Route, host, path []byte, r route.Reques
 
 var errAmbiguous = errors.New("a backend could interpret the path as matching route")
 
-// isAmbiguous reports whether backends may interpret a path differently.
+// isAmbiguous reports whether backends may interpret a path differently from the proxy, because it contains an
+// empty segment, a semicolon or an encoded separator.
 func isAmbiguous(path []byte) bool {
 	return bytes.Contains(path, []byte("//")) || bytes.Contains(path, []byte("%2F")) || bytes.Contains(path, []byte("%5C")) ||
 		bytes.Contains(path, []byte("%3B")) || bytes.IndexByte(path, ';') >= 0

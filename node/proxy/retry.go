@@ -44,7 +44,7 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	if f == nil && p == nil || f != nil && !mayFailOver(f) || !p.Allows(fw.attemptResult(f)) || !fw.canRepeat(f) {
 		return nil
 	}
-	// If there is no other backend, retry the same one: it may have restarted.
+	// If there is no other backend, retry the same backend, which may have restarted.
 	next := fw.selection.Retry(f == nil || !f.unsent || f.refused)
 	if next == nil {
 		return nil
@@ -230,7 +230,8 @@ func (fw *forwarder) discardResponse() {
 	fw.endBackend(true)
 }
 
-// within returns the earlier of the attempt's deadline and the time d from now. A d of 0 means no limit.
+// within returns the attempt's deadline or now plus d, whichever is earlier. If d is 0, only the attempt's
+// deadline applies.
 func (fw *forwarder) within(d time.Duration) int64 {
 	return min(fw.clock.After(d), fw.attempt.end)
 }

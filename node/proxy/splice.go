@@ -31,7 +31,8 @@ func (u *upload) splice(to *upstream.Conn) (out uploadOutcome, ended bool) {
 	return out, out.client != nil || out.backend != nil
 }
 
-// spliceMore forwards the next part of the body. more is false if splice is unavailable.
+// spliceMore splices the next part of the request body to the backend. more is false on error, or if splice is
+// unavailable.
 func (u *upload) spliceMore(m *splice.Mover, body *http1.Body) (more bool, out uploadOutcome) {
 	if !u.arm() {
 		return false, uploadOutcome{client: &clientError{errUploadTimeout}}

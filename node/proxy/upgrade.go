@@ -55,7 +55,7 @@ func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)
 	return nil
 }
 
-// reporting combines two callbacks for the end of a tunnel. Either may be nil.
+// reporting returns a callback that calls log and then ended when a tunnel closes. Either function may be nil.
 func reporting(log func(tunnel.Summary), ended func(error)) func(tunnel.Summary) {
 	if ended == nil {
 		return log
@@ -68,7 +68,8 @@ func reporting(log func(tunnel.Summary), ended func(error)) func(tunnel.Summary)
 	}
 }
 
-// tunnelIdle converts an idle timeout for package tunnel, where 0 means the default.
+// tunnelIdle converts an idle timeout for package tunnel. It maps 0 (no limit) to -1, because 0 selects the
+// default timeout there.
 func tunnelIdle(d time.Duration) time.Duration {
 	if d <= 0 {
 		return -1

@@ -133,7 +133,7 @@ func (u *upload) run(to *upstream.Conn) {
 	}
 }
 
-// arm starts the timeout for the next body read or write.
+// arm starts the timeout for the next body read or write. It reports false if the timeout has already expired.
 func (u *upload) arm() bool {
 	w := u.source.watch
 	for {
@@ -156,8 +156,8 @@ func (u *upload) disarm() bool {
 	return w.Arm(&w.UploadTimer, deadline.PhaseNone, 0)
 }
 
-// waitForArrival reports whether the client is sending its body. Most clients send it right after the head,
-// but the response may arrive first.
+// waitForArrival waits briefly for the request body to start arriving, and reports whether it has. Most clients
+// send the body right after the request head, but the backend's response may arrive first.
 func (fw *forwarder) waitForArrival() bool {
 	if fw.upload.arrived.Load() || !fw.response.KeepAlive || fw.Request.ExpectContinue && fw.attempt.interims == 0 {
 		return fw.upload.arrived.Load()
@@ -230,7 +230,7 @@ func (u *upload) sendRecovered(to *upstream.Conn) (out uploadOutcome) {
 	return u.send(to)
 }
 
-// startResponseTimeout starts the response header timeout, unless the head was already read.
+// startResponseTimeout starts the response header timeout, unless the response head has already been read.
 func (u *upload) startResponseTimeout() {
 	s, p := &u.source, deadline.PhaseAccepted
 	if s.attemptEnd != deadline.Never { // an attempt's deadline must not be extended

@@ -222,8 +222,9 @@ func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
 	})
 }
 
-// dialAs dials with the TLS server name in as. If the handshake fails, it retries with the configured server
-// name, because clients control as.Name and must not be able to make a backend appear unhealthy.
+// dialAs dials the backend, using as.Name as the TLS server name. If the handshake fails, it retries with the
+// configured server name, because clients control as.Name and must not be able to make a backend appear
+// unhealthy.
 func (b *Backend) dialAs(ctx context.Context, as Identity) (net.Conn, error) {
 	own := as.offer.in(b.tls)
 	if b.tls == nil || len(as.Name) == 0 {

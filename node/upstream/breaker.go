@@ -50,7 +50,8 @@ type load struct {
 	expired      uint64
 }
 
-// saturated records that all eligible backends were full at this value of load.releases.
+// saturated caches the result that all eligible backends were at capacity. releases is the value of
+// load.releases at that time.
 type saturated struct {
 	eligible *eligible
 	releases uint64

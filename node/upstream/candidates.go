@@ -72,8 +72,8 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList, pace *bu
 	return all
 }
 
-// preferred returns the usable candidates that get requests: each member's best-ranked candidates in the best
-// tier. It records the others in t, and overwrites usable and scratch.
+// preferred returns the usable candidates that receive requests: each member's best-ranked candidates in the
+// best tier. It records the remaining candidates in t, and overwrites the usable and scratch slices.
 func (p *Pool) preferred(t *eligible, usable, scratch []candidate, lists []*endpointList) []candidate {
 	if !slices.ContainsFunc(usable, func(c candidate) bool { return c.tier != usable[0].tier || c.rank != usable[0].rank }) {
 		return usable
@@ -153,7 +153,7 @@ func memberRun(all []candidate) int {
 // number of endpoints.
 const weightScale = 720720
 
-// weightsOf divides each member's weight among its chosen endpoints.
+// weightsOf returns the weight of each chosen endpoint, dividing each member's weight among its endpoints.
 func (p *Pool) weightsOf(chosen []candidate) []uint32 {
 	weights := make([]uint32, 0, len(chosen))
 	for rest := chosen; len(rest) > 0; {

@@ -99,7 +99,7 @@ func newConn(b *Backend, conn net.Conn) *Conn {
 	return c
 }
 
-// Adopt registers a plain connection opened by another process, regardless of limits.
+// Adopt registers a cleartext connection opened by another process, ignoring connection limits.
 func (b *Backend) Adopt(tcp *net.TCPConn) *Conn {
 	b.registry.open.Add(1)
 	b.open.Add(1)
@@ -131,7 +131,7 @@ const (
 // Version returns the highest version seen since the last failed dial.
 func (b *Backend) Version() Version { return Version(b.conns.version.Load()) }
 
-// RecordVersion records a response with version HTTP/1.minor.
+// RecordVersion records that the backend sent an HTTP/1.x response with the given minor version.
 func (b *Backend) RecordVersion(minor uint8) {
 	seen := HTTP10
 	if minor > 0 {

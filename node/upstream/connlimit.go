@@ -49,8 +49,9 @@ func (b *Backend) reserveConn() bool {
 	return reserve(&r.open, &b.open, int64(r.options.MaxConns), share)
 }
 
-// reserve increments total and own, unless total has reached limit or own has reached share times the free
-// slots. Zero disables either check. Concurrent calls may slightly exceed the share, but never the limit.
+// reserve increments total and own and reports whether it did. It fails if total has reached limit, or if own
+// has reached share times the number of free slots. A zero limit disables both checks; a zero share disables the
+// second. Concurrent calls may slightly exceed the share, but never the limit.
 func reserve(total, own *atomic.Int64, limit, share int64) bool {
 	for {
 		n := total.Load()
@@ -113,8 +114,8 @@ func (r *Registry) makeRoom() {
 	}
 }
 
-// closeIdle closes all connections that have been idle for a second. If there are none and all is set, it
-// closes every idle connection. It reports whether it closed any.
+// closeIdle closes all connections that have been idle for at least a second. If there are no such connections
+// and the all argument is true, it closes every idle connection. It reports whether it closed any.
 func (r *Registry) closeIdle(all bool) (closed bool) {
 	backends := r.appendBackends(nil)
 	limits := []int64{r.sweeper.now.Load() - int64(time.Second), math.MaxInt64}

@@ -79,7 +79,8 @@ func (s *conns) remove(c *Conn) bool {
 	return true
 }
 
-// hold reports whether c is reusable and, if so, excludes it from busy until resume.
+// hold reports whether c is reusable and, if so, removes it from the busy connection count until resume is
+// called.
 func (s *conns) hold(c *Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

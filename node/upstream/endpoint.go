@@ -228,7 +228,7 @@ func (s *endpointSet) setEmpty(reason string) {
 	}
 }
 
-// watch starts or stops the health check of the parent.
+// watch starts or stops health checking of the parent backend.
 func (s *endpointSet) watch(on bool) {
 	if s.watched == on {
 		return
@@ -362,7 +362,7 @@ func (b *Backend) Endpoint() string {
 	return b.address
 }
 
-// Configured returns the backend that b is an endpoint of, or else b.
+// Configured returns b's parent backend if b is an endpoint, and b itself otherwise.
 func (b *Backend) Configured() *Backend {
 	if b.endpoint != nil {
 		return b.endpoint.parent

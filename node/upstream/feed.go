@@ -28,8 +28,8 @@ type feed struct {
 	refs int
 	kept bool // SetEndpoints holds one of the references
 
-	// mu guards the fields below and the marked fields of endpointSet. It is held while hooks are called and pools are
-	// rebuilt, and precedes all other locks.
+	// mu guards the fields below and the marked fields of endpointSet. It is held while hooks are called and
+	// pools are rebuilt, and must be acquired before any other lock.
 	mu       sync.Mutex
 	backends []*Backend
 	list     listing
@@ -161,7 +161,7 @@ func (r *Registry) BackendsOf(key string) []*Backend {
 	return slices.Clone(f.backends)
 }
 
-// setAnswer converts a DNS answer to a listing.
+// setAnswer converts a DNS answer to the feed's endpoint listing.
 func (f *feed) setAnswer(a *dns.Answer) {
 	var l listing
 	if a.Err != nil {

@@ -86,8 +86,9 @@ func NewPool(members []Member, o PoolOptions) *Pool {
 	return p
 }
 
-// lazyTableSize is the largest pool whose hash table is built on first use, in under a millisecond. A table
-// takes 64 KiB, and many routes never get a request.
+// lazyTableSize is the maximum number of members for which a pool's hash table is built lazily, on first use.
+// Building such a table takes under a millisecond. Each table occupies 64 KiB, and many routes never receive a
+// request.
 const lazyTableSize = 100
 
 // useTable enables hash-based selection.

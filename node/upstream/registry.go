@@ -33,7 +33,7 @@ type Options struct {
 	Logger *slog.Logger
 	// Added is called on a backend's first Acquire, and Removed on its last Release, when no pool contains the
 	// backend. Health checks use these hooks. If a backend has endpoints, the hooks are called with each
-	// endpoint instead; a host name backend is passed itself while it has no endpoints.
+	// endpoint instead. For a host name backend that has no endpoints, they are called with the backend itself.
 	Added, Removed func(*Backend)
 	// Changed is called synchronously after a backend's health, drain or ejection state has changed and its
 	// pools have been updated.
@@ -52,8 +52,8 @@ type Options struct {
 	// ConnectTimeout covers name lookup, connect and TLS handshake, unless the context has a deadline. The
 	// default is 5s.
 	ConnectTimeout time.Duration
-	// IdleTimeout applies when Keep is given no timeout. Connections close early by up to a second or a
-	// quarter of the timeout, whichever is less. The default is 60s.
+	// IdleTimeout is the idle connection timeout used when Keep is called without a timeout. Idle connections
+	// may be closed early by up to a second or a quarter of the timeout, whichever is less. The default is 60s.
 	IdleTimeout time.Duration
 	// MaxIdleConns limits idle connections per backend. The default is 4096. They also count toward MaxConns.
 	MaxIdleConns int
@@ -343,7 +343,8 @@ func (r *Registry) remove(b *Backend) {
 	}
 }
 
-// shutDown calls Options.Removed, stops lookups and closes idle connections. In-flight requests continue.
+// shutDown calls Options.Removed, stops b's endpoint lookups and closes its idle connections. In-flight requests
+// continue.
 func (r *Registry) shutDown(b *Backend) {
 	if b.set != nil {
 		b.set.feed.detach(b)

@@ -8,7 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/balance"
 )
 
-// eligible is the set of members that receive requests, with the policy state.
+// eligible holds the pool members that currently receive requests, and the load balancing policy's state for
+// them.
 type eligible struct {
 	backends     []*Backend
 	selector     balance.Selector      // indexes backends; nil with hash policies
@@ -62,7 +63,7 @@ func (t *eligible) excludes(b *Backend) bool {
 	return t.excluded[b]
 }
 
-// prepare initializes the policy state.
+// prepare initializes the load balancing policy's state for the eligible backends in t.
 func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 	if p.table != nil {
 		t.byMember = make([]*Backend, len(p.members))
@@ -96,7 +97,8 @@ func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 }
 
 const (
-	// rehashes is the number of rehash attempts for an ineligible backend before fallback is used.
+	// rehashes is the maximum number of times a key is rehashed to avoid an ineligible backend before the
+	// fallback is used.
 	rehashes = 32
 	// slowStartDraws and fullDraws are the numbers of extra selection attempts allowed when the selected backend
 	// is in slow start or at its connection limit, respectively.
@@ -202,8 +204,8 @@ func (p *Pool) home(t *eligible, hash uint64) *Backend {
 	return list.backends[list.table().At(hash)]
 }
 
-// standbyFor returns a standby backend for a request that has failed on every eligible one, or nil. Without a health
-// check, nothing else would ever select a backup.
+// standbyFor returns a standby backend for a request that has failed on every eligible backend, or nil. Without
+// a health check, this is the only way in which a backup backend is selected.
 func (t *eligible) standbyFor(tried []*Backend, bounds *breaker) *Backend {
 	if slices.ContainsFunc(t.backends, func(b *Backend) bool { return !slices.Contains(tried, b) }) {
 		return nil // the others are merely full

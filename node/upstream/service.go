@@ -12,15 +12,15 @@ import (
 // Service and probe connections count toward Options.MaxConns. They also have reserved connection slots, so that
 // they keep working while a hung backend holds all other connections.
 const (
-	// The number of reserved connection slots is a third of Options.MaxConns, capped at maxReserve. maxReserve
-	// is half of the node's spare file descriptors.
+	// maxReserve caps the number of reserved connection slots, which is otherwise a third of Options.MaxConns.
+	// The cap is half of the node's spare file descriptors.
 	maxReserve = 512
 	// reserveShare is the equivalent of maxShare for the reserved connection slots: a service gets at most half
 	// of the slots that other services are not using.
 	reserveShare = 1
 )
 
-// service counts the connections to one non-backend address, or all probe connections.
+// service counts either the connections to one non-backend address or all health probe connections.
 type service struct {
 	open, reserved atomic.Int64  // shares of Registry.open and Registry.reserved
 	awaiting       chan struct{} // see Registry.await

@@ -62,8 +62,8 @@ func (b *Backend) TakeStream(maxIdle time.Duration, as Identity) *Conn {
 	return c
 }
 
-// OpenStream is like TakeStream but dials if necessary, using prior knowledge without TLS (RFC 9113 section
-// 3.3). It fails like Open.
+// OpenStream is like TakeStream but dials if necessary. Cleartext connections use HTTP/2 with prior knowledge
+// (RFC 9113 section 3.3). It returns the same errors as Open.
 func (b *Backend) OpenStream(ctx context.Context, as Identity) (*Conn, error) {
 	as.offer = offerHTTP2
 	return b.openShared(ctx, as)
@@ -110,7 +110,8 @@ func (b *Backend) openShared(ctx context.Context, as Identity) (c *Conn, err err
 	}
 }
 
-// join returns a stream or a dial to wait for. If first is set, the caller must perform the dial.
+// join returns either a stream on an existing connection or a pending dial to wait for. If first is true, the
+// caller must perform the dial.
 func (s *sharedConns) join(b *Backend, as Identity) (c *Conn, dial *sharedDial, first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,7 +15,7 @@ const (
 	pauseFactor        = 50
 )
 
-// throttle coalesces requests to run a function in the background.
+// throttle runs a function in the background, coalescing repeated requests to run it.
 type throttle struct {
 	run     func()
 	running sync.WaitGroup

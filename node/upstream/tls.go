@@ -34,7 +34,8 @@ type tlsTemplate struct {
 	refs   int         // guarded by Registry.mu
 }
 
-// parseTLS builds the template. Requests, upgrades and probes all use it, so they trust the same servers.
+// parseTLS builds a backend's TLS config template. Requests, upgrades and health probes all use the template, so
+// they trust the same servers.
 func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS12,

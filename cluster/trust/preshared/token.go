@@ -38,7 +38,7 @@ const (
 // prefixes maps each token kind to the prefix of its issued tokens.
 var prefixes = map[Kind]string{Join: "psj1", Control: "psc1"}
 
-// Token is a pre-shared token. Each kind derives a different secret.
+// Token is a pre-shared token. A different secret is derived for each token kind.
 type Token struct {
 	// ID identifies the token in lists and logs. It is not secret.
 	ID string
@@ -71,7 +71,8 @@ func Clean(data []byte) string {
 	return strings.Trim(strings.TrimSpace(text), `"'`)
 }
 
-// IsPinned reports whether text looks like an issued token rather than a pre-shared token.
+// IsPinned reports whether text looks like an issued token, which pins the cluster's CA, rather than a
+// pre-shared token.
 func IsPinned(text string) bool { return strings.Contains(text, ".") }
 
 // ParseAny is like Parse, but also accepts an issued token.

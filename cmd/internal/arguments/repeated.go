@@ -43,7 +43,7 @@ func unwrap(v pflag.Value) pflag.Value {
 	return v
 }
 
-// countFlags prepares the flags of cmd and its subcommands for Repeated.
+// countFlags wraps the non-slice flags of cmd and its subcommands to count their occurrences for Repeated.
 func countFlags(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		countFlags(sub)

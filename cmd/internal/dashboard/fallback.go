@@ -19,7 +19,8 @@ type fallback struct {
 
 func newFallback() *fallback { return &fallback{Recorder: traffic.NewRecorder()} }
 
-// sample returns the current rates. It is not safe for concurrent use.
+// sample returns the current traffic rates, sampling the nodes at most once per second. It is not safe for
+// concurrent use.
 func (f *fallback) sample(ctx context.Context, c *client.Conn) (*operatorv1.GetTrafficResponse, error) {
 	if time.Since(f.sampled) >= time.Second {
 		m, err := c.ListSamples(ctx, &operatorv1.ListSamplesRequest{Routes: report.SampledRoutes})

@@ -97,7 +97,7 @@ func keepDissenters(nodes map[string]string, state string) {
 	maps.DeleteFunc(nodes, func(_, text string) bool { return strings.HasPrefix(text, state) })
 }
 
-// loadRoutes lists the routes once per revision.
+// loadRoutes fetches the route list if the revision has changed since the last fetch.
 func loadRoutes(ctx context.Context, s *session) (any, func(*cluster), error) {
 	var revision, listed string
 	s.view(func(c *cluster) { revision, listed = fmt.Sprint(c.status.Revision, " ", c.status.Digest), c.routesOf })
@@ -174,14 +174,14 @@ func listFailures(ctx context.Context, c *client.Conn, limit uint32) (failures, 
 	return failures{convert(m.GetFailed()), convert(m.GetRefused())}, ifSupported(err)
 }
 
-// apply is the running or most recent apply.
+// apply describes the running or most recent config apply.
 type apply struct {
 	Revision uint64 `json:"revision"`
 	Author   string `json:"author"`
 	Message  string `json:"message"`
 	DryRun   bool   `json:"dry_run"`
 	Began    string `json:"began"`
-	// Ended is empty while the apply is running.
+	// Ended is the time the apply ended, or empty while it is running.
 	Ended   string `json:"ended"`
 	Outcome string `json:"outcome"`
 	Reason  string `json:"reason"`

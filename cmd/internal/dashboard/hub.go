@@ -47,7 +47,7 @@ func newHub(o Options) *hub {
 	return &hub{options: o, wake: make(chan struct{}, 1), published: map[string]*[]byte{}, changed: make(chan struct{})}
 }
 
-// touch starts or extends polling.
+// touch records browser activity, which starts polling or keeps it running.
 func (h *hub) touch() {
 	h.mu.Lock()
 	h.lastUsed = time.Now()

@@ -112,7 +112,8 @@ func (r *reader) globalOptions(block []*model.Directive) {
 	}
 }
 
-// reorder applies "order DIRECTIVE first|last|before OTHER|after OTHER". Plugins always run first, to fail closed.
+// reorder applies Caddy's global option "order DIRECTIVE first|last|before OTHER|after OTHER". Plugin directives
+// always run first, so that the converted config fails closed.
 func (r *reader) reorder(d *model.Directive) {
 	if !slices.Contains(r.order, d.Arg(0)) {
 		return

@@ -170,7 +170,7 @@ func (r *reader) requestEdit(d *model.Directive, req request) (model.HeaderEdit,
 	return e, true
 }
 
-// shorthands replaces placeholders with their short forms.
+// shorthands replaces Caddy placeholders with their short forms.
 var shorthands = strings.NewReplacer(
 	"{http.request.uri}", "{uri}", "{http.request.uri.path}", "{path}", "{http.request.uri.query}", "{query}",
 	"{http.request.host}", "{host}", "{http.request.hostport}", "{hostport}", "{http.request.scheme}", "{scheme}",

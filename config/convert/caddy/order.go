@@ -43,7 +43,8 @@ func (r *reader) steps(block []*model.Directive, matchers map[string]*model.Dire
 		}
 	}
 	if sorted {
-		// precedes is not a strict weak order, so the result depends on using the same algorithm as Caddy.
+		// The precedes method is not a strict weak order, so this must use the same sort algorithm as Caddy to
+		// get the same result.
 		sort.SliceStable(steps, func(i, j int) bool { return r.precedes(steps[i], steps[j]) })
 	}
 	var merged []*step

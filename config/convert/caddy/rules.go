@@ -17,8 +17,7 @@ import (
 type request struct {
 	tls  *model.Cond // holds if the request arrived over TLS
 	path pathedit.Path
-	// lost, if non-nil, is the rule that makes the route fail closed after a rewrite that could not be
-	// converted.
+	// lost, if non-nil, is the rule that makes the route fail closed after an unconvertible rewrite.
 	lost   *model.Rule
 	root   string   // the directory of file_server
 	tried  *step    // pending try_files, for file_server to convert

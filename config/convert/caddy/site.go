@@ -18,7 +18,7 @@ type address struct {
 	host string // empty for all hosts
 	port int
 	tls  bool
-	// unknown is set if the host is a variable, or the address has a path.
+	// unknown is set if the address cannot be converted, because its host is a variable or it has a path.
 	unknown bool
 }
 

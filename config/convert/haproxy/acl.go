@@ -12,7 +12,7 @@ import (
 
 const dependsOnEnvironment = "depends on the environment: resolve variables and .if blocks, then convert again"
 
-// guarded splits a rule into its arguments and its condition.
+// guarded splits an HAProxy rule into its arguments and its "if" or "unless" condition.
 func (p *proxy) guarded(d *directive) (args []string, when *model.Cond) {
 	i := slices.IndexFunc(d.Args, func(word string) bool { return word == "if" || word == "unless" })
 	args = d.Args
@@ -270,7 +270,7 @@ func (t test) flags() string {
 	return ""
 }
 
-// path converts a path test.
+// path converts an ACL test on the request path. ok is false if the test cannot be converted.
 func (t test) path() (_ *model.Cond, ok bool) {
 	const patternsPerRegex = 10
 	var all []*model.Cond

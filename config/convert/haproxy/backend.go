@@ -66,7 +66,8 @@ func (p *proxy) servers(a *model.Action) (all []string, _ *directive, problem st
 	return all, nil, ""
 }
 
-// server adds a server to the action. It returns the reason if the backend cannot be converted.
+// server adds the backend from a server directive to the action. If the backend cannot be converted, it returns
+// the reason.
 func (p *proxy) server(d *directive, options []string, a *model.Action) (problem string) {
 	has := func(name string) bool { // a later no-NAME overrides NAME
 		last := slices.Clone(options)

@@ -71,7 +71,7 @@ func after(args []string, keyword string) string {
 	return ""
 }
 
-// Read translates a config. included reads pattern files.
+// Read converts an HAProxy config. It calls included to read the pattern files that the config references.
 func Read(file model.File, included model.Included) (*model.Config, error) {
 	all, uncertain, err := parse(file)
 	if err != nil {
@@ -188,7 +188,8 @@ func splitAddress(address string) (host string, port int, ok bool) {
 	return host, int(n), i >= 0 && err == nil && n > 0 && !strings.ContainsAny(host, "$/")
 }
 
-// file resolves name against a base directory set in the global section.
+// file resolves a relative file name against the directory set by the global directive named base, such as
+// crt-base.
 func (c *converter) file(base, name string) string {
 	if dir := c.global.value(base); dir != "" && !path.IsAbs(name) {
 		return path.Join(dir, name)

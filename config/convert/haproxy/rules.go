@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// proxy converts the rules of one section for the requests of one frontend.
+// proxy converts the rules of one HAProxy config section, as they apply to the requests of one frontend.
 type proxy struct {
 	*converter
 	section, front *section

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// maxStates bounds the work for one pair of patterns.
+	// maxStates is the maximum number of automaton states built when compiling a pattern or comparing two
+	// patterns.
 	maxStates = 2000
 	// maxRegexBytes is the maximum length of a regex in a config.
 	maxRegexBytes = 1 << 10

@@ -34,7 +34,7 @@ func Never() *Cond { return &Cond{op: opOr} }
 
 func (c *Cond) isNever() bool { return c != nil && c.op == opOr && len(c.args) == 0 }
 
-// Path holds if the path matches.
+// Path returns a condition that holds if the request path matches p.
 func Path(p *Pattern) *Cond {
 	if p.covers(Prefix("/")) {
 		return nil
@@ -42,8 +42,8 @@ func Path(p *Pattern) *Cond {
 	return &Cond{region: region{path: p}}
 }
 
-// Hosts holds for any of the hosts, ignoring case and port. "*.example.com" matches every subdomain of
-// example.com.
+// Hosts returns a condition that matches any of the given hosts, ignoring case and port. "*.example.com" matches
+// every subdomain of example.com.
 func Hosts(names ...string) *Cond {
 	if len(names) == 0 {
 		return Never()
@@ -55,7 +55,7 @@ func Hosts(names ...string) *Cond {
 	return &Cond{region: region{hosts: sortedSet(hosts)}}
 }
 
-// Methods holds for any of the methods. GET does not include HEAD.
+// Methods returns a condition that matches any of the named request methods. GET does not imply HEAD.
 func Methods(names ...string) *Cond {
 	if len(names) == 0 {
 		return Never()
@@ -68,13 +68,14 @@ func sortedSet[T cmp.Ordered](all []T) []T {
 	return slices.Compact(all)
 }
 
-// Header holds if the header is present and its lines, joined by ", ", match. A nil pattern matches any value.
+// Header returns a condition that matches if the named header is present and its values, joined by ", ", match
+// the pattern. A nil pattern matches any value.
 func Header(name string, value *Pattern) *Cond {
 	return &Cond{region: region{fields: []field{{name: strings.ToLower(name), value: value}}}}
 }
 
-// Query holds if the parameter is present and its first decoded value matches. A nil pattern matches any
-// value.
+// Query returns a condition that holds if the named query parameter is present and its first decoded value
+// matches value. A nil pattern matches any value.
 func Query(name string, value *Pattern) *Cond {
 	return &Cond{region: region{fields: []field{{query: true, name: name, value: value}}}}
 }

@@ -118,7 +118,7 @@ func (f *flattener) rule(r *Rule, rest *entry) *entry {
 	return f.failClosed(r, r.When.necessary(), why, true, rest)
 }
 
-// bounded is like branch but returns false if the list grows too long.
+// bounded is like branch, but also reports whether the resulting list stayed within the work and length limits.
 func (f *flattener) bounded(c *Cond, then, otherwise *entry) (*entry, bool) {
 	f.work = 10 * f.maxEntries
 	list := f.branch(c, then, otherwise)

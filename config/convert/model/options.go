@@ -23,7 +23,7 @@ type Options struct {
 	Other Map
 }
 
-// Set sets a key of Other.
+// Set stores value under key in o.Other, allocating the map if needed.
 func (o *Options) Set(key string, value any) {
 	if o.Other == nil {
 		o.Other = Map{}

@@ -11,7 +11,8 @@ import (
 // Use the methods of [PathEncoding] for paths, and [Exact], [Prefix] and [Regex] for header and query values.
 type Pattern struct {
 	kind patternKind
-	// lead is the literal of an exact or prefix pattern. For other kinds, it is a prefix of every match.
+	// lead is the literal text of an exact or prefix pattern. For other kinds, it is a literal prefix that every
+	// matching string starts with.
 	lead      string
 	regex     string
 	automaton func() automaton
@@ -104,7 +105,8 @@ func (p *Pattern) covers(o *Pattern) bool {
 	return p.kind == kindPrefix && strings.HasPrefix(o.lead, p.lead)
 }
 
-// intersect returns the intersection of p and o, or a superset if exact is false.
+// intersect returns the intersection of p and o. If the intersection cannot be represented, it returns a
+// superset and exact is false.
 func (p *Pattern) intersect(o *Pattern) (both *Pattern, exact bool) {
 	switch {
 	case p.covers(o):

@@ -97,7 +97,8 @@ func (r *region) covers(o *region) bool {
 	return r.path.covers(o.path)
 }
 
-// intersect returns the intersection of overlapping regions, or a superset if exact is false.
+// intersect returns the intersection of two overlapping regions. If the intersection cannot be represented, it
+// returns a superset and exact is false.
 func (r *region) intersect(o *region) (both region, exact bool) {
 	both = region{
 		sockets: intersectLists(r.sockets, o.sockets, equal),

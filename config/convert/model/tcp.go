@@ -265,8 +265,8 @@ func (p *tcpPort) listen(serverHost string) any {
 
 var tcpProblemKey = regexp.MustCompile(`^server\.tcp\[(\d+)\](?:\.(\w+))?`)
 
-// validateTCP adjusts the TCP routes until package config accepts them. It drops invalid options that are
-// optional, makes routes with invalid backends deny all clients, and omits routes with any other error.
+// validateTCP adjusts the TCP routes until package config accepts them. It drops invalid optional settings,
+// makes routes with invalid backends deny all clients, and omits routes with any other error.
 func (c *Config) validateTCP(doc *document) {
 	for changed := len(doc.Server.TCP) > 0; changed; {
 		text, err := yaml.Marshal(doc)

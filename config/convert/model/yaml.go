@@ -15,7 +15,7 @@ import (
 const (
 	// maxFlowWidth is the maximum width of a value written on one line.
 	maxFlowWidth = 105
-	// minAnchorWidth is the minimum width of a repeated value that gets an anchor.
+	// minAnchorWidth is the minimum width at which a repeated value is written as a YAML anchor and aliases.
 	minAnchorWidth = 40
 )
 
@@ -142,7 +142,8 @@ func fingerprint(node *yaml.Node) string {
 	return "[" + strings.Join(parts, "") + "]"
 }
 
-// fold puts values of up to limit columns on one line. It returns the width of node in that form.
+// fold switches mappings and sequences that are at most limit columns wide to single-line flow style. It returns
+// the width of node in flow style.
 func fold(node *yaml.Node, limit int) int {
 	if node.Kind == yaml.ScalarNode || node.Kind == yaml.AliasNode {
 		if strings.ContainsFunc(node.Value, unicode.IsControl) {

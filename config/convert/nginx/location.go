@@ -19,7 +19,7 @@ type request struct {
 	// variables holds the values assigned by set directives. A variable whose entry is missing or nil has an
 	// unknown value.
 	variables map[string]*string
-	// groups is the regex that $1 refers to, or nil.
+	// groups is the regex whose capture groups $1, $2, etc. refer to, or nil.
 	groups *pathRegex
 	// rewritten is the result of a rewrite with the break flag.
 	rewritten *model.Rewrite
@@ -70,7 +70,8 @@ func (r request) enter(l location) request {
 	return r
 }
 
-// locations selects a location within the current block. The block itself handles unmatched requests.
+// locations returns the rules that select a location within the current block. The block itself handles
+// unmatched requests.
 func (r request) locations() []model.Rule { return append(r.finalMatches(nil), r.prefixMatches()...) }
 
 // finalMatches returns the rules that take precedence over the longest prefix location: exact locations, then
@@ -135,8 +136,8 @@ func (r request) slashRedirects(all []location) (rules []model.Rule) {
 		if !ok || bare == "" || taken[bare] {
 			continue
 		}
-		// An exact location and a prefix location can have the same path. Either can enable the redirect, and
-		// the exact location handles it.
+		// An exact location and a prefix location can have the same path. Either can enable the trailing-slash
+		// redirect, but the redirect uses the settings of the exact location.
 		if !slices.ContainsFunc(l.Block, func(d *directive) bool { return strings.HasSuffix(d.Name, "_pass") }) {
 			continue
 		}

@@ -25,8 +25,8 @@ type converter struct {
 	defaults  map[endpoint]*server
 	// denied caches deniedBy by the list's first directive, since all locations may inherit a long block list.
 	denied map[*directive]*model.Cond
-	// realIP is an unsupported real_ip directive, if any. It makes conditions on the client's address
-	// unknown.
+	// realIP is an unsupported real_ip directive, if any. If it is set, conditions on the client's address
+	// evaluate to unknown.
 	realIP *directive
 }
 

@@ -93,8 +93,8 @@ func backendAt(address string, useTLS, port443 bool) (model.Backend, bool) {
 	return model.Backend{Host: host, Port: port, SSL: useTLS}, ok
 }
 
-// forwardedPath converts the URI of proxy_pass. Without variables, it replaces the part of the path that matched the
-// location. With variables, it replaces the whole path and the query.
+// forwardedPath converts the URI of proxy_pass. A URI without variables replaces the part of the path that
+// matched the location. A URI with variables replaces the whole path and the query.
 func (r request) forwardedPath(uri string, hasVariables bool) (_ *model.Rewrite, ok bool) {
 	l := locationOf(r.block)
 	switch {

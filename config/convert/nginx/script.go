@@ -169,7 +169,8 @@ func (r request) rewrite(d *directive, next func(request) []model.Rule, isLast b
 		return rule
 	}
 	r.rewritten = &model.Rewrite{Regex: r.groups.Whole(), To: to}
-	// A route's rewrite ignores non-matching paths, so one route suffices if they are forwarded unchanged.
+	// A route's rewrite ignores non-matching paths, so a single route suffices if those paths are forwarded
+	// unchanged.
 	if pass := r.pass(); isLast && pass != nil && plainUpstream.MatchString(pass.Arg(0)) {
 		rule.When = nil
 	}
@@ -180,7 +181,7 @@ func (r request) rewrite(d *directive, next func(request) []model.Rule, isLast b
 var (
 	plainUpstream = regexp.MustCompile(`^\w+://[^/$]*$`)
 	methodList    = regexp.MustCompile(`^\^\(?(?:\?:)?([A-Z]+(?:\|[A-Z]+)*\)|[A-Z]+)\$$`)
-	// hostList matches a regex that is a list of names.
+	// hostList matches a regex that is an anchored alternation of literal host names.
 	hostList = regexp.MustCompile(`^\^(?:\((?:\?:)?((?:[\w|-]|\\\.)+)\)|((?:[\w-]|\\\.)+))\$$`)
 	// pathOnly matches a $request_uri regex that cannot match the query.
 	pathOnly = regexp.MustCompile(`^\^(?:[\w/-]|\\[./]|\([\w/|-]+\))+$`)

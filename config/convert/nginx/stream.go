@@ -104,7 +104,8 @@ func (r request) streamRules() (rules []model.TCPRule) {
 	return append(rules, model.TCPRule{At: r.block.Source})
 }
 
-// streamTargets converts proxy_pass, whose variable may come from a map of the server name.
+// streamTargets converts a stream server's proxy_pass directive. If the target is a variable, it must be defined
+// by a map on the TLS server name.
 func (r request) streamTargets(pass *directive) (rules []model.TCPRule) {
 	if !strings.Contains(pass.Arg(0), "$") {
 		return []model.TCPRule{r.streamTarget(pass, pass.Arg(0))}

@@ -40,7 +40,8 @@ func (r request) substitute(text string) string {
 	})
 }
 
-// template converts a string with variables. If a variable has no equivalent, it is returned as missing.
+// template converts a string that contains nginx variables. missing is the first variable that has no
+// equivalent, or "" if all were converted.
 func (r request) template(text string) (t model.Template, missing string) {
 	text = r.substitute(text)
 	end := 0

@@ -31,7 +31,8 @@ func (p Path) Unchanged() bool {
 	return p.removed == "" && p.added == "" && !p.fixed && p.replaced == nil
 }
 
-// Match returns the condition that the current path matches regex.
+// Match returns the condition that the current path matches regex. ok is false if the condition cannot be
+// expressed.
 func (p Path) Match(regex string) (_ *model.Cond, ok bool) {
 	switch {
 	case p.Unchanged():
@@ -130,7 +131,8 @@ func (p Path) skipAdded(regex string, fold bool) (rest, unmatched string, _ resu
 	return rest, unmatched, matches
 }
 
-// StripPrefix returns the condition that the path has a literal prefix, and the path without it.
+// StripPrefix returns a condition that holds if the path starts with the literal prefix, and the path with that
+// prefix removed. ok is false if the edit cannot be converted.
 func (p Path) StripPrefix(prefix string) (when *model.Cond, _ Path, ok bool) {
 	rest, unmatched, r := p.skipAdded("^"+regexp.QuoteMeta(prefix), p.Fold)
 	switch {
@@ -147,7 +149,7 @@ func (p Path) StripPrefix(prefix string) (when *model.Cond, _ Path, ok bool) {
 	return when, p, ok
 }
 
-// Empty returns the condition that StripPrefix has removed the whole path.
+// Empty returns a condition that matches if StripPrefix has removed the whole path.
 func (p Path) Empty() *model.Cond {
 	if p.removed == "" || p.added != "" {
 		return model.Never()
@@ -182,7 +184,8 @@ func (p Path) Set(path string) Path {
 
 var groupReference = regexp.MustCompile(`\$(?:\{\w+\}|\w*)`)
 
-// Replace returns the condition that an anchored regex matches, and the path after [regexp.Regexp.ReplaceAllString].
+// Replace returns the condition under which the anchored regex matches, and the path that results from applying
+// [regexp.Regexp.ReplaceAllString]. ok is false if the replacement cannot be expressed.
 func (p Path) Replace(regex, replacement string) (when *model.Cond, _ Path, ok bool) {
 	if compiled, err := regexp.Compile(regex); err == nil && p.fixed {
 		return nil, p.Set(compiled.ReplaceAllString(p.added, replacement)), true
@@ -230,7 +233,8 @@ func (p Path) Rewrite() *model.Rewrite {
 	return &model.Rewrite{Regex: pattern.String(), To: p.template(p.added)}
 }
 
-// Redirect returns rules for a redirect in which {path} stands for the current path.
+// Redirect returns rules for a redirect in which {path} stands for the current path. ok is false if the redirect
+// cannot be expressed.
 func (p Path) Redirect(at model.Source, to model.Template, status int) (_ []model.Rule, ok bool) {
 	rule := func(path model.Template, groups *model.Pattern) model.Rule {
 		target := model.Template(strings.ReplaceAll(string(to), "{path}", string(path)))

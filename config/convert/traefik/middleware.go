@@ -104,7 +104,8 @@ func (r *reader) rules(chain []*node, req request) (rules []model.Rule) {
 	return append(rules, model.Rule{At: r.at(req.router), Do: action})
 }
 
-// middleware converts a middleware that does not change the path. Unknown kinds may be access rules.
+// middleware converts a middleware that does not change the path. A middleware of an unknown kind may enforce
+// access control.
 func (r *reader) middleware(m *node, req *request) model.Rule {
 	o := &model.Options{}
 	switch m.key() {
@@ -165,7 +166,8 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 	return model.Rule{At: r.at(m), With: o}
 }
 
-// with appends name to a copy of names, which forks may share.
+// with returns a copy of names with the canonical form of the header name appended. It copies because names may
+// be shared.
 func with(names []string, name string) []string {
 	return append(slices.Clone(names), http.CanonicalHeaderKey(name))
 }
@@ -199,8 +201,8 @@ func (r *reader) rateLimit(m *node, o *model.Options) {
 	}
 }
 
-// secureHeaders lists the headers middleware's options that set one response header, to a constant or to the
-// option's value.
+// secureHeaders maps each option of Traefik's headers middleware that sets a single response header to the
+// header's name and constant value. If the value is omitted, the option's own value is used.
 var secureHeaders = map[string][2]string{
 	"framedeny":               {"X-Frame-Options", "DENY"},
 	"contenttypenosniff":      {"X-Content-Type-Options", "nosniff"},

@@ -31,8 +31,7 @@ type reader struct {
 	// guards is set if any router can deny a request.
 	guards             bool
 	usesContainerNames bool
-	// exposed maps the name of each router whose container Traefik might not expose to a condition that may or
-	// may not hold.
+	// exposed maps router names to an unknown condition, for routers whose container Traefik might not expose.
 	exposed map[string]*model.Cond
 	// budget is the number of middlewares that may still be translated. Chains and stripPrefix multiply the
 	// number of middlewares to translate.
@@ -41,7 +40,7 @@ type reader struct {
 
 var tomlTable = regexp.MustCompile(`(?m)^\s*\[(http|tcp)[.\]]`)
 
-// Read translates a YAML file.
+// Read converts a Traefik YAML config file.
 func Read(file model.File, _ model.Included) (*model.Config, error) {
 	if tomlTable.MatchString(file.Text) {
 		return nil, fmt.Errorf("%s is TOML: convert it to YAML first", file.Name)

@@ -195,7 +195,7 @@ func lineLength(text []byte) int {
 	return len(text)
 }
 
-// odd replaces a non-ASCII character where YAML expects punctuation or a space.
+// odd replaces an invisible or lookalike non-ASCII character where YAML expects punctuation or a space.
 func (r *repairer) odd() {
 	rest := r.rest()
 	c, size := utf8.DecodeRune(rest)

@@ -30,7 +30,7 @@ func FromContext(ctx context.Context) *Note {
 	return n
 }
 
-// WithoutNote returns a context for an intermediate write, which must not store the call's entry.
+// WithoutNote returns a context for an intermediate write, which must not store the call's audit log entry.
 func WithoutNote(ctx context.Context) context.Context {
 	return context.WithValue(ctx, noteKey{}, (*Note)(nil))
 }
@@ -48,7 +48,7 @@ func SetActor(ctx context.Context, actor, role string) {
 // SetCertificate sets the serial number of the caller's certificate, in hexadecimal.
 func (n *Note) SetCertificate(serial string) { n.set(func(n *Note) { n.serial = serial }) }
 
-// Skip marks a call as a no-op that needs no entry.
+// Skip marks a call as a no-op that needs no audit entry.
 func Skip(ctx context.Context) { FromContext(ctx).set(func(n *Note) { n.skipped = true }) }
 
 // SetOutcome sets the outcome of a call that changed nothing.

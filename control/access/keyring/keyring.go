@@ -25,7 +25,7 @@ const (
 // Stage is the stage of a key rotation.
 type Stage uint8
 
-// The stages, in order.
+// Key rotation stages, in order.
 const (
 	// Settled means that no rotation is in progress.
 	Settled Stage = iota

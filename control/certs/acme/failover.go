@@ -103,7 +103,7 @@ func (j *job) recordFailure(ctx context.Context, err error) {
 	}
 }
 
-// reportOutage handles a failure that affects all names, and returns this name's backoff.
+// reportOutage handles a CA failure that affects all domain names, and returns the backoff for this job's name.
 func (j *job) reportOutage(b *storev1.AcmeBackoff, err error) time.Duration {
 	b.Outages++
 	b.Reason = explainOutage(j.ca.host(), j.configKey(), err)
@@ -114,7 +114,8 @@ func (j *job) reportOutage(b *storev1.AcmeBackoff, err error) time.Duration {
 	return exponential(minPause, maxOutageRetry, b.GetOutages())
 }
 
-// reportRefusal handles a failure that is specific to this name, and returns its backoff.
+// reportRefusal records an issuance failure that is specific to the job's domain name, and returns the delay
+// before the next attempt.
 func (j *job) reportRefusal(b *storev1.AcmeBackoff, err error) time.Duration {
 	var nodes []netip.Addr
 	if j.options.NodeAddresses != nil {

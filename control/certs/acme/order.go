@@ -101,7 +101,7 @@ func (j *job) openOrder(ctx context.Context, account rfc8555.Account) (rfc8555.O
 	return order, j.saveProgress(ctx)
 }
 
-// withGrace returns a context that is canceled a grace period after ctx.
+// withGrace returns a context that is canceled once grace has elapsed after ctx is done.
 func withGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
@@ -207,7 +207,8 @@ func (j *job) finalize(
 // abandonOrder makes the next attempt start a new order.
 func (j *job) abandonOrder() { j.progress.Url, j.progress.Key = "", nil }
 
-// storeCertificate stores a certificate for the nodes and removes the order.
+// storeCertificate validates an issued certificate, stores it for distribution to the nodes, and removes the
+// ACME order.
 func (j *job) storeCertificate(ctx context.Context, issued rfc8555.Certificate, key crypto.Signer) error {
 	leaf, chain, err := checkChain(issued.ChainPEM, j.name, key)
 	if err != nil {

@@ -51,7 +51,8 @@ func timeInWindow(leaf *x509.Certificate, start, end time.Time) time.Time {
 	return at
 }
 
-// urgentAt returns the start of the last sixth of a certificate's lifetime.
+// urgentAt returns the time at which a certificate's renewal becomes urgent: when one sixth of its lifetime
+// remains.
 func urgentAt(leaf *x509.Certificate) time.Time {
 	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 6)
 }

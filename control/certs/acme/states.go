@@ -21,7 +21,7 @@ type State struct {
 	Next time.Time
 }
 
-// Describe returns the reason and the time of the next retry.
+// Describe returns s.Reason, followed by the time of the next attempt if one is scheduled.
 func (s State) Describe() string {
 	if s.Next.IsZero() {
 		return s.Reason

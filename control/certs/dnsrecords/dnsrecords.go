@@ -38,7 +38,7 @@ func FamilyOf(a netip.Addr) Family {
 	return IPv6
 }
 
-// Set is an address RRset.
+// Set is an RRset of A or AAAA records.
 type Set struct {
 	Addresses []netip.Addr
 	// TTL is rounded down to seconds.

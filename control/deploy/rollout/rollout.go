@@ -21,7 +21,7 @@ type State uint8
 const (
 	// Offered means that the bundle is being sent or prepared.
 	Offered State = iota
-	// Prepared means that the node can serve the bundle.
+	// Prepared means that the node has prepared the bundle and is ready to commit it.
 	Prepared
 	// Committed means that the node serves the bundle.
 	Committed
@@ -89,8 +89,8 @@ func (r *Rollout) Observe(name string, state State, note string) bool {
 	return true
 }
 
-// canFollow reports whether a state transition is valid. A disconnected node may reconnect and commit. A
-// rejection or timeout in the first phase is final.
+// canFollow reports whether a node's state transition is valid. A disconnected node may reconnect and commit. A
+// rejection or timeout in the prepare phase is final.
 func (r *Rollout) canFollow(from, to State) bool {
 	switch from {
 	case Offered:

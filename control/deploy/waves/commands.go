@@ -27,7 +27,8 @@ var StateNames = map[storev1.RolloutState]string{
 	storev1.RolloutState_ROLLOUT_STATE_ABORTED: "aborted",
 }
 
-// Status returns the latest wave rollout's state. Its revision is zero if there has been none.
+// Status returns the state of the latest wave rollout. The returned revision is zero if no wave rollout has been
+// started.
 func (w *Runner) Status() *operatorv1.RolloutStatus {
 	r := w.Latest()
 	if r == nil {

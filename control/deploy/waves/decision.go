@@ -135,7 +135,7 @@ const (
 	activationTimeout = time.Minute
 )
 
-// Next returns the next action.
+// Next decides the next action of a wave rollout in state m.
 func (w Policy) Next(m Snapshot) Decision {
 	for _, n := range m.Members {
 		if n.New && n.Health == Failed {
@@ -224,7 +224,7 @@ func (m Snapshot) count(new bool) (n int) {
 	return n
 }
 
-// next returns the next n nodes that can receive the new revision.
+// next returns the names of up to n serving nodes that have not yet been assigned the new revision.
 func (m Snapshot) next(n int) (names []string) {
 	for _, node := range m.Members {
 		if !node.New && node.Health == Serving && len(names) < n {

@@ -69,8 +69,8 @@ func (w *Runner) members(r *storev1.Rollout) []Member {
 	return out
 }
 
-// health returns a node's state. alone is set if this control node has lost contact with most nodes on the
-// old revision.
+// health returns a node's state and a reason, if any. isNew is set if the node was assigned the new revision.
+// alone is set if this control node has lost contact with most nodes on the old revision.
 func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (Health, string) {
 	release := r.GetRevision().GetRelease()
 	active := w.store.Active()

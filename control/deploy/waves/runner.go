@@ -86,7 +86,7 @@ func (w *Runner) Run(ctx context.Context) {
 	}
 }
 
-// sampleAndCompare takes one sample of all nodes and compares them.
+// sampleAndCompare takes a sample from each node and compares the samples.
 func (w *Runner) sampleAndCompare(ctx context.Context, r *storev1.Rollout) comparison {
 	began := w.options.Now()
 	samples := w.takeSamples(ctx, r)

@@ -11,8 +11,8 @@ type sampleSchedule struct {
 	running  bool
 }
 
-// expedite makes the next sample due immediately. A sample in progress predates the update, so the next sample
-// starts as soon as the current one finishes.
+// expedite makes the next sample due immediately. A sample that is already in progress may be out of date, so
+// the next sample starts as soon as that one finishes.
 func (s *sampleSchedule) expedite() { s.next = time.Time{} }
 
 // due returns the channel that signals the next sample, or nil while a sample is in progress.

@@ -47,7 +47,7 @@ type stagedTarget struct {
 	document []byte
 }
 
-// Latest returns the latest rollout, or nil. An unreadable rollout is logged and ignored.
+// Latest returns the latest wave rollout, or nil. Errors reading the stored rollout are logged and ignored.
 func (t *Tracker) Latest() *storev1.Rollout {
 	if u := t.unrecorded.Load(); u != nil {
 		return u.rollout

@@ -52,8 +52,8 @@ type Options struct {
 	Samples func(ctx context.Context, names []string) map[string]*fleetv1.Sample
 	// Interval is the time between samples. Zero means one second.
 	Interval time.Duration
-	// NewComparison returns a function that accumulates and judges one rollout's samples. If nil, package
-	// evidence is used.
+	// NewComparison returns a function that accumulates and evaluates one rollout's samples. If NewComparison is
+	// nil, the comparison in package evidence is used.
 	NewComparison func() func([]evidence.Sample) evidence.Result
 	Now           func() time.Time
 }

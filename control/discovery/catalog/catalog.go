@@ -52,7 +52,7 @@ type Catalog struct {
 	mu sync.Mutex // guards the fields below; never held during I/O
 	// lastUsed holds the time when each endpoint list was last needed, by key.
 	lastUsed map[string]time.Time
-	// failures holds the endpoint lists that the leader cannot read or store, by key.
+	// failures holds the failure of each endpoint list that the leader cannot read or store, by discovery key.
 	failures map[string]failure
 	// replacing holds the services whose endpoint lists are being replaced.
 	replacing map[string]bool

@@ -166,7 +166,7 @@ func describeChange(before, after []*storev1.Member) string {
 	return strings.Join(parts, "; ")
 }
 
-// abbreviate joins the first few items.
+// abbreviate joins the first few items with commas and appends the number of omitted items, if any.
 func abbreviate(items []string) string {
 	const shown = 5
 	if len(items) <= shown {

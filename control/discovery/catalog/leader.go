@@ -31,7 +31,8 @@ const (
 	// concurrentWrites is the maximum number of endpoint lists written at once. Concurrent writes let Raft batch
 	// them.
 	concurrentWrites = 16
-	// retention is how long an unused list is kept, for nodes that are slow to switch to the next revision.
+	// retention is how long an unused endpoint list is kept, for nodes that are slow to switch to the next
+	// revision.
 	retention = 5 * time.Minute
 )
 
@@ -67,12 +68,12 @@ type leader struct {
 	watcher *discovery.Watcher
 	// stored holds the watcher's version number for each endpoint list as last written to the store, by key.
 	stored map[string]uint64
-	// notBefore is the earliest time for the next write of each list, by key.
+	// notBefore holds the earliest time at which each endpoint list may next be written to the store, by key.
 	notBefore map[string]time.Time
 	term      term
 }
 
-// write is a pending change to one list.
+// write is a pending change to one member list.
 type write struct {
 	key     string
 	version uint64 // version of the watcher's list, or zero
@@ -127,7 +128,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// pass stores the lists that have changed. It reports whether any write was rate limited.
+// pass stores the endpoint lists that have changed. It reports whether any write was deferred by the rate limit.
 func (l *leader) pass(ctx context.Context) (deferred bool) {
 	used, s := l.inUse(), l.records.current()
 	l.watcher.Set(used, func(key string) discovery.List { return s.byKey[key].watchState() })
@@ -217,8 +218,8 @@ func replaceWith(list discovery.List) func(*storev1.MemberList) (*storev1.Member
 	}
 }
 
-// unusedLists returns the writes that remove lists unused for longer than retention. A service is kept while
-// it has members.
+// unusedLists returns the writes that remove the member lists that have been unused for longer than retention. A
+// service's list is kept while it has members.
 func (l *leader) unusedLists(s *snapshot, used backends) (writes []*write) {
 	now := l.Now()
 	l.mu.Lock()

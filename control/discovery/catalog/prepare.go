@@ -138,10 +138,12 @@ func (c *Catalog) deliverFirst(ctx context.Context, added backends, lists map[st
 // store applies its own timeout.
 func unaudited() context.Context { return context.Background() }
 
-// deliveryTimeout is the maximum time a call waits for the nodes, which usually respond within milliseconds.
+// deliveryTimeout is the maximum time a call waits for the nodes to apply the stored endpoint lists. Nodes
+// usually respond within milliseconds.
 const deliveryTimeout = 10 * time.Second
 
-// awaitNodes waits until the connected nodes have applied the stored lists.
+// awaitNodes waits until the connected nodes have applied the stored endpoint lists, or until deliveryTimeout
+// expires. The result names the nodes that are still pending.
 func (c *Catalog) awaitNodes(ctx context.Context) *operatorv1.Delivery {
 	s := c.records.current()
 	var delivery *operatorv1.Delivery

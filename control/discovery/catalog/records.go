@@ -50,7 +50,7 @@ func (r *record) members() []*storev1.Member {
 	return r.list.GetMembers()
 }
 
-// snapshot holds all stored lists. It is immutable.
+// snapshot holds all stored endpoint lists. It is immutable.
 type snapshot struct {
 	version    *fleetv1.EndpointVersion
 	signingKey ed25519.PrivateKey
@@ -69,7 +69,8 @@ type records struct {
 	changes uint64 // the store's entry change count when last was validated
 }
 
-// entryKey returns the store key for a list. Consul tags can make a list's key too long to use directly.
+// entryKey returns the store key for a member list. The keys of discovered lists are hashed, because Consul tags
+// can make them too long.
 func entryKey(key string) string {
 	if name, ok := strings.CutPrefix(key, endpointlist.ServicePrefix); ok {
 		return store.ServicePrefix + name

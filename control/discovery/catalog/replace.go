@@ -124,7 +124,8 @@ func (c *Catalog) setReplacing(key string, replacing bool) bool {
 	return was != replacing
 }
 
-// stage returns members after adding, as pending members, any of the change's addresses that are missing.
+// stage returns a copy of members in which each missing address of the change is added as a pending member.
+// Pending members left by a previous leader are dropped.
 func (ch change) stage(members []*storev1.Member, expires time.Time) []*storev1.Member {
 	kept, _ := withoutPending(members) // left behind by a previous leader
 	staged := slices.Clone(kept)
@@ -164,7 +165,7 @@ func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duratio
 	}
 }
 
-// unhealthyReason returns a reason the addresses are not ready for traffic, or "".
+// unhealthyReason returns the reason why the addresses in ch are not ready for traffic, or "" if they are ready.
 func (c *Catalog) unhealthyReason(ctx context.Context, ch change) string {
 	if c.inUse()[ch.key] == nil {
 		return ""

@@ -59,7 +59,7 @@ func (s *Source) Watch(ctx context.Context, b *resourcev1.Backend, update func([
 	}, func(err error) { update(nil, fmt.Errorf("watch Kubernetes: %w", withStatusMessage(err))) })
 }
 
-// watcher mirrors the slices of one Service.
+// watcher mirrors the EndpointSlices of one Kubernetes Service.
 type watcher struct {
 	api     *httpapi.Client
 	service *resourcev1.KubernetesService

@@ -97,8 +97,8 @@ func endpointsOf(all map[string]*slice, want string, portName *string) ([]model.
 			if !usable || len(e.Addresses) == 0 {
 				continue
 			}
-			// An endpoint moving between slices briefly appears in both. Kubernetes defines the meaning of only
-			// an endpoint's first address.
+			// An endpoint that moves between slices briefly appears in both. Only an endpoint's first address is
+			// used, because Kubernetes defines no semantics for the others.
 			address := net.JoinHostPort(e.Addresses[0], strconv.Itoa(int(number)))
 			if _, seen := states[address]; !seen || state == model.EndpointActive {
 				states[address] = state

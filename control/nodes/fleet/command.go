@@ -13,7 +13,7 @@ import (
 
 // Command errors. Each message is worded to be prefixed with the node's name.
 var (
-	// ErrNotConnected means that the node has no stream.
+	// ErrNotConnected means that the node has no open stream to this control node.
 	ErrNotConnected = errors.New("is not connected")
 	// ErrBusy means that too many commands to the node are pending.
 	ErrBusy = errors.New("has too many pending commands")

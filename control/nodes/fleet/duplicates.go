@@ -108,7 +108,8 @@ func remoteHost(ctx context.Context) string {
 	return hostPart(p.Addr)
 }
 
-// hostOf returns the address for Node.Host.
+// hostOf returns the value for Node.Host: the peer's remote host, or Options.Host if the peer connected from the
+// control node's own address.
 func (f *Fleet) hostOf(ctx context.Context) string {
 	p, ok := peer.FromContext(ctx)
 	if ok && p.LocalAddr != nil && hostPart(p.LocalAddr) == hostPart(p.Addr) {

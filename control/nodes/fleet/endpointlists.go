@@ -14,7 +14,8 @@ import (
 // endpointLists is a snapshot of all endpoint lists: the desired state, or a connecting node's current state.
 type endpointLists struct {
 	version *fleetv1.EndpointVersion
-	// lists holds the lists by key. A connecting node's lists have only a signature.
+	// lists holds the endpoint lists by key. In the snapshot of a connecting node's state, each list contains
+	// only its signature.
 	lists map[string]*endpointlist.List
 
 	mu sync.Mutex // guards messages
@@ -43,7 +44,8 @@ func CompareVersions(a, b *fleetv1.EndpointVersion) int {
 	return cmp.Or(cmp.Compare(a.GetEpoch(), b.GetEpoch()), cmp.Compare(a.GetNumber(), b.GetNumber()))
 }
 
-// initEndpointLists records a connecting node's current lists. m is nil if the node does not support them.
+// initEndpointLists records the endpoint lists that a connecting node already has. m is nil if the node does not
+// support endpoint lists.
 func (s *session) initEndpointLists(m *fleetv1.KnownEndpoints) {
 	if m == nil {
 		return

@@ -41,7 +41,7 @@ type eventBudget struct {
 	dropped int
 }
 
-// journalEvent records an event reported by a node. If the node has exhausted its budget, the event is
+// journalEvent records an event reported by a node. If the node has exceeded its event rate limit, the event is
 // counted as dropped. The caller must hold mu.
 func (s *session) journalEvent(kind journal.Kind, subject, message string) {
 	f := s.fleet
@@ -80,7 +80,8 @@ type transitions struct {
 	routes map[transition][]string
 }
 
-// transitions compares a Status with the previous one. Call it before updateStatus.
+// transitions returns the backend and endpoint health changes between the previous Status and m. Call it before
+// updateStatus.
 func (s *session) transitions(m *fleetv1.Status) transitions {
 	t := transitions{routes: map[transition][]string{}}
 	for _, b := range m.GetBackends() {
@@ -92,7 +93,8 @@ func (s *session) transitions(m *fleetv1.Status) transitions {
 	return t
 }
 
-// add compares a backend's new status with its previous state, and reports whether it went down or up.
+// add records a transition if a backend went down or came up, given its previous state and new status. It
+// reports whether there was a transition.
 func (t *transitions) add(before fleetv1.BackendState, now *fleetv1.BackendStatus) bool {
 	const unhealthy, healthy = fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, fleetv1.BackendState_BACKEND_STATE_HEALTHY
 	one := transition{now.GetAddress(), clip(now.GetReason()), now.GetState() == unhealthy}
@@ -108,7 +110,7 @@ func (t *transitions) add(before fleetv1.BackendState, now *fleetv1.BackendStatu
 	return true
 }
 
-// journalTransitions records the transitions. The caller must hold mu.
+// journalTransitions records backend health transitions in the event journal. The caller must hold mu.
 func (s *session) journalTransitions(t transitions) {
 	more := map[journal.Kind]int{}
 	for i, one := range t.order {

@@ -80,7 +80,7 @@ func (f *Fleet) SetIssued(next Issued) {
 	f.wakeAll()
 }
 
-// issuedVersion returns the version of the current entries, or nil.
+// issuedVersion returns the version of the current issued state, or nil if there is none.
 func (f *Fleet) issuedVersion() *fleetv1.IssuedVersion {
 	f.mu.Lock()
 	defer f.mu.Unlock()

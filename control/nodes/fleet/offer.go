@@ -176,8 +176,8 @@ func (s *session) startOffer(want *Target) func() error {
 	return func() error { return s.sendOffer(o, base) }
 }
 
-// refuseUnsupported records a refusal and returns a function that logs it if the target uses config options that
-// the node does not support. Otherwise it returns nil. The caller must hold mu.
+// refuseUnsupported records a refusal if target uses config options that the node does not support. It returns a
+// function that logs the refusal, or nil if all options are supported. The caller must hold mu.
 func (s *session) refuseUnsupported(target *Target) (log func()) {
 	missing := target.Bundle.MissingOptions(s.options)
 	if missing == nil {
@@ -195,8 +195,8 @@ func (s *session) refuseUnsupported(target *Target) (log func()) {
 	return log
 }
 
-// recordRefusal records why a node refused the offered bundle. It ignores a node that is stopping, because
-// such a node refuses every bundle.
+// recordRefusal records why a node refused the offered bundle and returns a function that logs the refusal. If
+// the node is stopping, recordRefusal records nothing and returns nil, because such a node refuses every bundle.
 func (s *session) recordRefusal(refusals []*fleetv1.Refusal) (log func()) {
 	if s.node.Status.GetStopping() {
 		return nil

@@ -52,7 +52,8 @@ type result struct {
 
 const (
 	warmUp = 300 * time.Millisecond
-	// stalled is used as both job.Grace and the connect timeout.
+	// stalled is the time after which an operation is considered stalled. It is used as both job.Grace and the
+	// connect timeout.
 	stalled = 5 * time.Second
 	// settle is the pause between opening the idle connections and measuring the proxy's memory usage.
 	settle = 500 * time.Millisecond

@@ -39,7 +39,7 @@ type peer struct {
 	name, version string
 	// command writes the proxy's configuration and returns its command line.
 	command func(s setup) (argv []string, err error)
-	// Whether the proxy opens its port before loading its routes.
+	// opensEarly is set if the proxy opens its port before loading its routes.
 	opensEarly bool
 }
 
@@ -60,15 +60,15 @@ type setup struct {
 	Policies bool
 	// Compress responses with gzip. PyServe uses Option instead.
 	Gzip bool
-	// Cache responses. PyServe uses Option instead.
+	// Whether the proxy caches responses. For PyServe, caching is configured through Option instead.
 	Cache bool
 	// Forward TCP instead of HTTP.
 	TCP bool
 	// A PyServe route option, in YAML.
 	Option string
-	// Serve siteDir at /site.
+	// Whether the proxy serves siteDir at /site.
 	Site bool
-	// Whether PyServe writes an access log.
+	// AccessLog is set if PyServe writes an access log.
 	AccessLog bool
 	// Addresses of additional backends.
 	More []string

@@ -32,7 +32,7 @@ type scenarioNote struct {
 	Row string `json:"row"`
 	// Exchanges per second. Zero means as many as possible.
 	Rate int `json:"rate,omitempty"`
-	// Idle scenarios measure memory, not CPU time.
+	// Idle is set if the scenario measures memory usage instead of CPU time.
 	Idle bool `json:"idle,omitempty"`
 	// The proxies to measure. Empty means all.
 	Only []string `json:"only,omitempty"`

@@ -46,13 +46,13 @@ type scenario struct {
 	files map[string]string
 	// Whether PyServe writes an access log.
 	accessLog bool
-	// Whether the proxy uses least_request balancing, header operations and a rate limit.
+	// policies is set if the proxy uses least_request balancing, header operations and a rate limit.
 	policies bool
 	// Whether the proxy compresses responses with gzip.
 	gzip bool
-	// Whether the proxy serves the response from its cache.
+	// cache is set if the proxy serves the response from its cache.
 	cache bool
-	// Whether the proxy forwards TCP instead of HTTP.
+	// tcp is set if the proxy forwards TCP instead of HTTP.
 	tcp bool
 	// The proxies to measure. Empty means all.
 	only []string
@@ -65,7 +65,7 @@ type scenario struct {
 	work worker
 	// side is optional background load, which is not measured.
 	side sideLoad
-	// open opens a connection that stays idle; nil if work is set.
+	// open opens a connection that stays idle. It is nil if work is set.
 	open opener
 }
 

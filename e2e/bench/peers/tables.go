@@ -124,7 +124,7 @@ func (r *report) beforeTable(b *bytes.Buffer) {
 	}
 }
 
-// likeTable shows the overhead of options, routes and backends relative to a small GET.
+// likeTable writes the table that shows the overhead of options, routes and backends relative to a small GET.
 func (r *report) likeTable(b *bytes.Buffer) {
 	head := "\nPyServe's CPU time per request, relative to a plain small GET in the same round:\n\n| with | median |\n|---|---:|\n"
 	for _, sc := range r.selected(false, func(s scenarioNote) bool { return s.Like != "" }) {

@@ -1,6 +1,7 @@
 package main
 
-// tcpScenarios measure TCP routes. The proxies forward the usual exchanges without parsing them.
+// tcpScenarios returns the scenarios for TCP routes. They reuse the exchanges of the other scenarios, which the
+// proxies forward without parsing.
 func tcpScenarios(small, closing exchange) []scenario {
 	all := []scenario{
 		{name: "tcp-small", about: "TCP route: echo of 128 bytes", exchange: message(128), workers: 64, work: echoes},

@@ -113,7 +113,7 @@ func work(ctx context.Context, s scenario, t target, j job) (result, error) {
 	return res, err
 }
 
-// keepWorking calls a worker until the load is over.
+// keepWorking calls work repeatedly until the load test ends.
 func keepWorking(work worker, e exchange, t target, r *recorder) {
 	for r.running() {
 		if err := work(t, e, r); err != nil {

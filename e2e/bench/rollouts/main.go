@@ -67,7 +67,7 @@ func run(ctx context.Context, args []string) error {
 	return harness.WriteMarkdown(o.markdown, r.write)
 }
 
-// cluster is a running `pyserve up` and its pyservectl.
+// cluster is a running `pyserve up` process and the pyservectl binary that manages it.
 type cluster struct {
 	dir       string
 	programs  string // directory containing pyserve and pyservectl

@@ -40,7 +40,7 @@ const (
 	churnNodes = 50
 	// steadyNodes is the number of nodes that are never stopped.
 	steadyNodes = 2
-	// stopEvery is the interval between stops.
+	// stopEvery is the interval between node shutdowns.
 	stopEvery = time.Second
 	// applyEvery is the pause between two applies.
 	applyEvery = 3 * time.Second

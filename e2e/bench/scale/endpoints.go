@@ -31,8 +31,8 @@ type endpointChurn struct {
 	Peers    int           `json:"peers"`
 	// Delays holds the time from each change in the source until the last node had received it, in ascending order.
 	Delays []time.Duration `json:"delays"`
-	// CPU usage, as a fraction of one core: of a real node during endpoint changes, of the same node without
-	// changes, and of the control node.
+	// NodeCPU is a real node's CPU usage during endpoint changes, QuietCPU is the same node's usage without
+	// changes, and ControlCPU is the control node's usage. Each is a fraction of one core.
 	NodeCPU    float64 `json:"node_cpu"`
 	QuietCPU   float64 `json:"quiet_cpu"`
 	ControlCPU float64 `json:"control_cpu"`
@@ -51,7 +51,8 @@ const (
 	endpointTarget = time.Second // p99
 	// maxEndpointChurn caps -churn for this scenario.
 	maxEndpointChurn = time.Minute
-	// lingering is the number of removed instances that still listen, since nodes learn of a removal with a delay.
+	// lingering is the number of removed instances that keep listening, since nodes learn of a removal with a
+	// delay.
 	lingering = 300
 )
 
@@ -169,7 +170,8 @@ func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
 		endpointChurn{Nodes: nodes, Endpoints: model.MaxEndpoints, PerSecond: 100})
 }
 
-// measureEndpointChecks changes a large service with health checks, for a lone node and in a cluster.
+// measureEndpointChecks measures endpoint churn in a large service that has health checks, both on a single node
+// and in a cluster.
 func (b *bench) measureEndpointChecks(ctx context.Context, r *report) error {
 	row := func(interval time.Duration, peers int) endpointChurn {
 		return endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100, Interval: interval, Peers: peers}

@@ -131,7 +131,7 @@ func (f *failovers) check(ctx context.Context, o *operator, rounds int) error {
 	return nil
 }
 
-// The messages of a round's two writes.
+// duringFailover and afterFailover return the revision messages for a round's two writes.
 func duringFailover(round int) string { return fmt.Sprintf("round %d, during the failover", round) }
 func afterFailover(round int) string  { return fmt.Sprintf("round %d, after the failover", round) }
 

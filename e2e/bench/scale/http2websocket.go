@@ -46,7 +46,8 @@ func (d *http2Dialer) close() {
 	d.transport.CloseIdleConnections()
 }
 
-// dial returns a connection for a websocket.Dialer, which uses HTTP/1.1 on it.
+// dial returns an in-memory connection for a websocket.Dialer. The dialer's HTTP/1.1 handshake is translated to
+// an HTTP/2 extended CONNECT request.
 func (d *http2Dialer) dial(_ context.Context, _, address string) (net.Conn, error) {
 	client, server := net.Pipe()
 	d.group.Go(func() {

@@ -164,7 +164,7 @@ func (b *bench) startWebSocketBackend() (port int, stop func(), err error) {
 	}, nil
 }
 
-// count tallies the closed WebSockets in l.
+// count adds the closed WebSockets to l's counters, by outcome and by seconds elapsed since began.
 func (l *leaves) count(closed []closedSocket, began time.Time) {
 	for _, s := range closed {
 		switch {

@@ -188,8 +188,8 @@ func (b *bench) measure(ctx context.Context) (*report, error) {
 	return r, err
 }
 
-// othersSince returns the fraction of CPU capacity used by unrelated programs since began. All child
-// processes must have exited.
+// othersSince returns the fraction of CPU capacity used by unrelated programs since began. before is the
+// machine's total CPU time at that point. All child processes must have exited.
 func othersSince(before time.Duration, began time.Time) (float64, error) {
 	after, err := proc.MachineCPU()
 	if err != nil {

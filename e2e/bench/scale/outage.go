@@ -98,7 +98,8 @@ func (b *bench) outage(ctx context.Context, name string, routes int) (round outa
 	return round, err
 }
 
-// startAll starts nodes concurrently and waits until all are ready and serve the revision.
+// startAll starts nodes concurrently, waits until all are ready and serve the revision, and returns the elapsed
+// time.
 func startAll(ctx context.Context, nodes []*realNode, revision string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, outageTimeout)
 	defer cancel()

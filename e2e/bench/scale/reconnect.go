@@ -23,7 +23,7 @@ type reconnectRound struct {
 	Busiest   int           `json:"busiest"`   // peak connections per second
 	CPU       time.Duration `json:"cpu"`       // control node CPU time until convergence
 	Peak      int64         `json:"peak"`      // control node peak memory, including settledTime, in bytes
-	// Control node CPU time per second during settledTime, when nodes send only status reports.
+	// Rest is the control node's CPU time per second during settledTime, when nodes send only status reports.
 	Rest time.Duration `json:"rest"`
 }
 

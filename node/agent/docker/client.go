@@ -108,7 +108,7 @@ func (c *client) list(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// inspect returns nil if the container does not exist.
+// inspect returns the details of a container, or nil if the container does not exist.
 func (c *client) inspect(ctx context.Context, id string) (*container, error) {
 	found := &container{}
 	err := c.decode(ctx, "/containers/"+id+"/json", nil, found)

@@ -86,7 +86,8 @@ func (c *container) address(standalone bool) (string, error) {
 	return "", fmt.Errorf("container has no address in network %q", network)
 }
 
-// rank orders bindings by reachability: all addresses, one address, loopback.
+// rank returns the port binding's preference order: 0 for all addresses, 1 for a specific address, and 2 for
+// loopback.
 func (b binding) rank() int {
 	switch ip, _ := netip.ParseAddr(b.HostIP); {
 	case b.HostIP == "" || ip.IsUnspecified():

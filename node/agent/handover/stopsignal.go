@@ -23,7 +23,8 @@ func NewStopSignal() (*StopSignal, error) {
 	return InheritStopSignal(read, write)
 }
 
-// InheritStopSignal returns the signal that another process sent with Send. It closes the files.
+// InheritStopSignal returns the StopSignal that another process sent with [StopSignal.Send]. It closes read and
+// write.
 func InheritStopSignal(read, write *os.File) (*StopSignal, error) {
 	r, err := newConn(read)
 	if err != nil {

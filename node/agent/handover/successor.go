@@ -26,8 +26,8 @@ const (
 	// config.
 	helloTimeout = 10 * time.Second
 	maxLine      = 64 << 10
-	// sendBuffer is the handover socket's send buffer size. It is small because neither process serves a client
-	// connection while it is queued in the buffer.
+	// sendBuffer is the handover socket's send buffer size. It is small because a client connection that is
+	// queued in the buffer is served by neither process.
 	sendBuffer = 16 << 10
 )
 
@@ -54,7 +54,7 @@ type Successor struct {
 type Parent int
 
 const (
-	// ThisProcess starts a child, whose exit status is available.
+	// ThisProcess starts the successor as a child of this process, so that its exit status is available.
 	ThisProcess Parent = iota
 	// ParentOfThis starts the successor as a sibling process, for use under systemd. If a service's main process
 	// is not a child of systemd, systemd kills it without a drain and may fail to detect a crash.
@@ -201,7 +201,8 @@ func (s *Successor) Stop(cause error) error {
 	return fmt.Errorf("new process exited with %s: %s", s.command.ProcessState, last)
 }
 
-// awaitEnd gives a process that closed the connection time to exit with an error message.
+// awaitEnd waits for a new process that closed the connection to exit, so that it can report its error. It kills
+// the process after helloTimeout.
 func (s *Successor) awaitEnd() {
 	timer := time.NewTimer(helloTimeout)
 	defer timer.Stop()
@@ -215,7 +216,7 @@ func (s *Successor) awaitEnd() {
 func (s *Successor) kill() {
 	s.command.Process.Kill()                              // fails only if it has exited
 	s.output.SetReadDeadline(time.Now().Add(time.Second)) // its children may keep the pipe open
-	// Children may also hold the connection. Both calls together unblock awaitPeerClose.
+	// Child processes may also hold the connection open. Shutting down both directions unblocks awaitPeerClose.
 	s.unix.CloseRead()
 	s.unix.CloseWrite()
 }

@@ -24,7 +24,7 @@ func ReleaseOutput() error {
 	return os.NewSyscallError("close", syscall.Close(standardError))
 }
 
-// sibling returns attributes that give a new process the same parent as this one.
+// sibling returns attributes that give a new process the same parent as the current process.
 func sibling() *syscall.SysProcAttr { return &syscall.SysProcAttr{Cloneflags: syscall.CLONE_PARENT} }
 
 // awaitPeerClose blocks, without reading, until the other process closes the connection or exits. It

@@ -51,7 +51,7 @@ type FetchOptions struct {
 	Nodes []Node
 	// Base is the active bundle, if any. Its resources are not fetched again.
 	Base *bundle.Bundle
-	// Accept can reject a verified release by returning an error. It is called concurrently. Required.
+	// Accept can reject a verified release by returning an error. It must be safe for concurrent use. Required.
 	Accept func(*fleetv1.Release) error
 	// Failed is called for each node that failed or sent invalid data. Required.
 	Failed func(Node, error)

@@ -49,7 +49,7 @@ const (
 
 // ServerOptions configure a Server.
 type ServerOptions struct {
-	// Identity is called for each handshake. Required.
+	// Identity returns this node's current credentials. It is required, and is called for each handshake.
 	Identity func() Identity
 	// Bundle returns the bundle that peers may fetch, or nil. Required.
 	Bundle func() (*fleetv1.Release, *bundle.Bundle)

@@ -41,7 +41,7 @@ type Selector struct {
 	http3     *tls.Config
 }
 
-// served is the TLS config for one certificate. It is valid for one day.
+// served is the cached TLS config for one certificate. The cache entry is valid for one day.
 type served struct {
 	settings Settings
 	secrets  *[][]byte
@@ -49,8 +49,8 @@ type served struct {
 	config   *tls.Config
 }
 
-// Selector returns a selector for the certificates in files. fallback serves clients with a missing or
-// unknown server name; if nil, an issued certificate is used.
+// Selector returns a selector for the certificates in files. The fallback certificate is served to clients that
+// send no server name or an unknown name. If fallback is nil, an issued certificate is used instead.
 func (s *Store) Selector(files *Index, fallback *Certificate, settings Settings) *Selector {
 	if settings.MinVersion == 0 {
 		settings.MinVersion = tls.VersionTLS12

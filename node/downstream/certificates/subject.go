@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// shortNames lists OpenSSL's names of attribute types by OID prefix, as LAST_ARC=NAME.
+// shortNames maps an OID prefix to OpenSSL's short names for the attribute types under it. Each name is written
+// as LAST_ARC=NAME, where LAST_ARC is the OID's final component.
 var shortNames = map[string]string{
 	"2.5.4": `3=CN 4=SN 5=serialNumber 6=C 7=L 8=ST 9=street 10=O 11=OU 12=title 13=description
 		14=searchGuide 15=businessCategory 16=postalAddress 17=postalCode 18=postOfficeBox

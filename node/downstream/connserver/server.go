@@ -55,8 +55,8 @@ func New(p *proxy.Proxy, source proxy.Source) *Server {
 	return f
 }
 
-// Serve serves HTTP/1 on nc; see [http1conn.Server.Serve]. client is the address from the PROXY protocol
-// header; if invalid, nc's remote address is used.
+// Serve serves HTTP/1 on nc; see [http1conn.Server.Serve]. client is the address from the PROXY protocol header;
+// if it is the zero Addr, nc's remote address is used.
 func (f *Server) Serve(nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) (wake func() (sleeps bool)) {
 	f.enter()
 	return f.http1.Serve(nc, tcp, clientOf(client, nc), stale)
@@ -78,7 +78,7 @@ func (f *Server) ServeHTTP3(conn *quic.Conn, client netip.Addr, stale func() boo
 	f.http3.Serve(conn, client, f.afterLifetime(stale))
 }
 
-// enter counts a connection. The first one starts the sweeper.
+// enter registers an open connection, and starts the sweeper if it is not running.
 func (f *Server) enter() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

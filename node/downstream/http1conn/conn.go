@@ -98,7 +98,8 @@ func (c *conn) continueHTTP2() {
 	}
 }
 
-// serve handles the connection until it closes or goes to sleep. The caller must not use c afterwards.
+// serve handles the connection until it closes or goes to sleep, releasing its goroutine, and reports whether it
+// went to sleep. The caller must not use c afterwards.
 func (c *conn) serve() (sleeps bool) {
 	returned := false
 	defer func() {
@@ -152,8 +153,9 @@ func (c *conn) waitForRequest() bool {
 	return c.endIdle()
 }
 
-// sleepEarly releases the goroutine after the first response, and reports whether it did. Many clients never
-// send a second request, and in a burst each such connection would otherwise hold a goroutine stack.
+// sleepEarly parks the connection after its first response, releasing the goroutine, and reports whether it did.
+// Many clients never send a second request, and in a burst each such connection would otherwise hold a goroutine
+// stack.
 func (c *conn) sleepEarly() bool {
 	if c.wait == nil || c.Requests() != 1 || c.served {
 		return false

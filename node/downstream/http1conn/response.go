@@ -95,8 +95,8 @@ func (c *conn) appendHead(a *proxy.Response, chunked bool) *proxy.Failure {
 	return nil
 }
 
-// appendResponseOptions appends the Connection header. A 426 must list Upgrade in it, and HTTP/1.0 clients
-// need an explicit keep-alive.
+// appendResponseOptions appends the Connection header, if one is needed. A 426 response must include the Upgrade
+// option, and HTTP/1.0 clients need an explicit keep-alive.
 func appendResponseOptions(r *http1.Request, a *proxy.Response, out []byte, closing bool) []byte {
 	option := ""
 	switch {

@@ -22,7 +22,7 @@ type Options struct {
 	Source proxy.Source
 	// Sweeper enforces the connections' timeouts.
 	*deadline.Sweeper
-	// Leaving disables keep-alives while it is set.
+	// Leaving disables HTTP keep-alives while its value is true.
 	Leaving *atomic.Bool
 	// Ended is called when a connection is closed or handed to a tunnel.
 	Ended func()

@@ -14,8 +14,8 @@ const (
 	maxShortBody = 64 << 10
 	// shortHead is the space reserved for the head when the buffer grows for a body.
 	shortHead = 8 << 10
-	// shortBodyWait is the maximum time to wait for the rest of a short body. The sweeper may add up to two
-	// intervals.
+	// shortBodyWait is the maximum time to wait for the rest of a short body. The deadline sweeper may extend
+	// the wait by up to two sweep intervals.
 	shortBodyWait = 10 * time.Millisecond
 )
 

@@ -23,7 +23,8 @@ type sleepers struct {
 	list []*session
 }
 
-// add puts c's connection to sleep and takes ownership of c. It returns false if the connection must close instead.
+// add parks c's idle connection and takes ownership of c. It returns false if the connection must be closed
+// instead.
 func (l *sleepers) add(c *conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,7 +64,8 @@ func (l *sleepers) remove(s *session) bool {
 	return true
 }
 
-// sweep closes the connections whose idle deadline has passed, and releases retained conns.
+// sweep closes the parked connections whose idle deadline has passed. It also releases the conn retained by a
+// session that has been idle for retainConn.
 func (l *sleepers) sweep(now int64) {
 	var expired []*session
 	l.mu.Lock()

@@ -19,9 +19,9 @@ import (
 const (
 	// maxHeld is the maximum size, in bytes, of a response that is held back until the request ends.
 	maxHeld = 4 << 10
-	// endTimeout is the maximum time for which the end of a response is delayed, and maxRest is the maximum
-	// number of request bytes discarded meanwhile. maxRest exceeds the 4 MiB flow control window that a client
-	// may fill before it reads the response.
+	// endTimeout is the maximum time for which the end of a response is delayed until the request ends, and
+	// maxRest is the maximum number of request bytes discarded meanwhile. maxRest exceeds the 4 MiB flow control
+	// window that a client may fill before it reads the response.
 	endTimeout = time.Second
 	maxRest    = 16 << 20
 )
@@ -141,8 +141,8 @@ func (s *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	return endTimeout + 2*proxy.RestInterval, true
 }
 
-// FlushHeld sends the held-back response if the client has sent nothing since the previous call, or if over
-// reports that the backend has stopped reading.
+// FlushHeld sends the held-back response if the client has sent nothing since the previous call, or if over is
+// true, which means that the backend has stopped reading.
 func (s *stream) FlushHeld(over bool) {
 	reads := s.reads.Load()
 	if over || reads == s.nudged && reads%2 == 1 {

@@ -72,7 +72,8 @@ func (c *conn) serveStream(client *http2.Stream) {
 	}
 }
 
-// end closes the stream, resetting it if the response is incomplete. It must be deferred directly.
+// end closes the stream, resetting it if the response is incomplete. It calls recover, so it must be deferred
+// directly.
 func (s *stream) end() {
 	cause := recover()
 	if cause != nil {
@@ -186,7 +187,8 @@ func (s *stream) receive(wait bool) (int, error) {
 	return n, err
 }
 
-// piece returns the n received bytes, framed for the backend.
+// piece returns the n request body bytes just received, framed for the backend. done reports whether the body is
+// complete.
 func (s *stream) piece(n int, ended bool) (wire []byte, done bool, err error) {
 	if s.length >= 0 || s.unframed {
 		return s.x.BodyBuffer()[:n], ended || s.read == s.length, nil

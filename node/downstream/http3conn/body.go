@@ -20,7 +20,7 @@ const (
 	// maxEarly limits the body bytes read before the request is handled. A short body can then be sent with
 	// the head and a Content-Length, since some backends reject chunked requests.
 	maxEarly = 16 << 10
-	// earlyTime is the maximum time to wait for the end of a short body.
+	// earlyTime is the maximum time to wait for the end of a short request body before the request is handled.
 	earlyTime = time.Millisecond
 	// endTime replaces earlyTime for methods that usually have no body, since only the end of the stream
 	// confirms that the body is absent.

@@ -5,7 +5,8 @@ import "time"
 // maxIdleFrames limits the non-request frames and streams that a client may send per minute.
 const maxIdleFrames = 10_000
 
-// flood enforces maxIdleFrames. Browsers send one PRIORITY_UPDATE frame per request.
+// flood detects frame floods by enforcing maxIdleFrames. Browsers send only one PRIORITY_UPDATE frame per
+// request.
 type flood struct {
 	count int
 	since time.Time

@@ -5,10 +5,10 @@ import "github.com/pyserve/pyserve/node/wire/http2"
 // Headers are encoded without a dynamic table or Huffman coding (RFC 9204), so streams can encode
 // concurrently and without allocating. Request headers are decoded by package qpack.
 
-// sectionPrefix starts each header section and declares no dynamic table references (section 4.5.1).
+// sectionPrefix starts each header section and declares no dynamic table references (RFC 9204 section 4.5.1).
 var sectionPrefix = []byte{0, 0}
 
-// staticStatuses maps statuses to static table indexes (appendix A).
+// staticStatuses maps HTTP status codes to QPACK static table indexes (RFC 9204 appendix A).
 var staticStatuses = map[int]uint64{
 	103: 24, 200: 25, 304: 26, 404: 27, 503: 28, 100: 63, 204: 64, 206: 65, 302: 66, 400: 67, 403: 68, 421: 69, 425: 70, 500: 71,
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// stream is one request. It is the downstream of its exchange.
+// stream is the HTTP/3 stream of one request. It implements [proxy.Downstream] for the request's exchange.
 type stream struct {
 	deadline.Watch
 	server *Server

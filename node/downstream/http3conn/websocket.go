@@ -33,7 +33,7 @@ type tunnelConn struct {
 	frames frames
 	out    []byte // write buffer, kept up to maxKeptFrame
 
-	// writing prevents closing the stream during a write.
+	// writing is held during a write, so that the stream is not closed concurrently.
 	writing sync.Mutex
 }
 

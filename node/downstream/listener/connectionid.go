@@ -10,8 +10,8 @@ import (
 // ServerID identifies a node to load balancers that route QUIC packets by connection ID.
 type ServerID [8]byte
 
-// ServerIDOf returns a node's ID: the first eight bytes of the SHA-256 of its name, or random bytes if the
-// name is empty. Operators configure load balancers with it.
+// ServerIDOf returns a node's QUIC server ID: the first eight bytes of the SHA-256 of its name, or random bytes
+// if the name is empty. Operators use this ID to configure load balancers.
 func ServerIDOf(node string) (id ServerID) {
 	if node == "" {
 		rand.Read(id[:]) // never fails

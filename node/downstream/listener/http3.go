@@ -68,7 +68,7 @@ func (u *InheritedUDP) Close() {
 
 // QUICKeys holds secrets shared by all nodes, so that any node can handle a packet.
 type QUICKeys struct {
-	// Reset derives stateless reset tokens (RFC 9000 section 10.3).
+	// Reset is the key from which stateless reset tokens are derived (RFC 9000 section 10.3).
 	Reset quic.StatelessResetKey
 	// Token encrypts address validation tokens (RFC 9000 section 8.1).
 	Token quic.TokenGeneratorKey
@@ -85,7 +85,7 @@ type HTTP3 struct {
 	last      atomic.Int64 // last connection open or close in Unix nanoseconds, or 0
 }
 
-// BindHTTP3 opens the UDP socket for a Listener's address. Its error wraps the system error.
+// BindHTTP3 opens the UDP socket for a Listener's address. The returned error wraps the underlying system error.
 func BindHTTP3(ctx context.Context, at *net.TCPAddr, o HTTP3Options) (*HTTP3, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)

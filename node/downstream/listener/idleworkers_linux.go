@@ -23,7 +23,7 @@ const (
 type idleWorkers struct {
 	timeout time.Duration // idle time after which a worker exits
 
-	// mu guards the fields below. Each seat is in exactly one of waiting, left and free.
+	// mu guards the fields below. Each worker slot is in exactly one of the lists waiting, left and free.
 	mu      sync.Mutex
 	waiting []*seat     // waiting for a connection
 	left    []*seat     // assigned a connection or told to exit, but not yet running
@@ -34,7 +34,8 @@ type idleWorkers struct {
 	closed  bool
 }
 
-// seat is a slot in which a worker waits, first for a connection and then for its data.
+// seat is a slot in which an idle worker waits, first for a connection and then for that connection to become
+// readable.
 type seat struct {
 	poll  *socket.Poller // polls conn
 	taken func(uintptr) bool
@@ -63,7 +64,7 @@ func (w *idleWorkers) wait() (next acceptedConn, ok bool) {
 	return w.leave(s)
 }
 
-// sit assigns a seat to an idle worker. It returns nil if the worker must exit.
+// sit assigns a waiting slot to an idle worker. It returns nil if the worker must exit.
 func (w *idleWorkers) sit() *seat {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -92,7 +93,8 @@ func (w *idleWorkers) sit() *seat {
 	return s
 }
 
-// leave frees a worker's seat and returns its connection. It returns false if the worker must exit.
+// leave releases an idle worker's seat and returns the connection assigned to the worker. It returns false if
+// the worker must exit.
 func (w *idleWorkers) leave(s *seat) (next acceptedConn, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -181,7 +183,7 @@ func (w *idleWorkers) end(n int) {
 	w.unused = 0
 }
 
-// closeFree closes the free seats. The caller holds mu.
+// closeFree closes the pollers of the unused worker slots in w.free. The caller holds mu.
 func (w *idleWorkers) closeFree() {
 	for _, s := range w.free {
 		s.poll.Close()

@@ -69,8 +69,9 @@ type Options struct {
 	// its ClientAuth and ClientCAs must match what handshakes enforce. If they change, existing connections
 	// close after their next response, so that no client bypasses the new settings.
 	TLS func() *tls.Config
-	// CloseAfterResponse, if non-nil, is called concurrently before each response. If it returns true, the
-	// connection closes afterwards, so that a load balancer can send the client elsewhere.
+	// CloseAfterResponse, if non-nil, is called before each response, possibly from several goroutines at once.
+	// If it returns true, the connection closes after the response, so that a load balancer can send the client
+	// elsewhere.
 	CloseAfterResponse func() bool
 	// TrustedProxies, if non-nil, identifies the peers that must send a PROXY protocol header before any
 	// other data, including TLS. Other clients are served without a header.
@@ -138,7 +139,7 @@ type Listener struct {
 	logger           *slog.Logger
 	handshakeTimeout time.Duration
 
-	// mustClosePlain is the mustClose function for plain connections, created once to avoid an allocation per
+	// mustClosePlain is the mustClose function for non-TLS connections, created once to avoid an allocation per
 	// connection.
 	mustClosePlain func() bool
 	closeAfterNext func() bool // Options.CloseAfterResponse

@@ -114,7 +114,7 @@ const (
 	relayQueue = 1024
 )
 
-// relay forwards packets to the previous process.
+// relay forwards QUIC packets to the old process during an upgrade.
 type relay struct {
 	conn   net.Conn
 	queue  chan []byte

@@ -20,7 +20,7 @@ type TrustedProxies struct {
 	// Networks returns the proxies' networks, in IPv4 form where possible. If there are none, no header is
 	// expected. It is called concurrently, for each connection. Required.
 	Networks func() []netip.Prefix
-	// Headers counts the headers. Several listeners can share it. Required.
+	// Headers counts PROXY protocol headers. Several listeners can share the counter. Required.
 	Headers *HeaderCounter
 }
 

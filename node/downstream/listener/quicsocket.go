@@ -51,7 +51,7 @@ type quicSocket struct {
 	users    int            // HTTP3 values not yet closed or drained
 	listener *quic.Listener // nil until started
 
-	// mu guards current, the HTTP3 accepting connections, if any. Lock order: life, mu.
+	// mu guards current, the HTTP3 listener that accepts new connections, or nil. Lock order: life, mu.
 	mu      sync.Mutex
 	current *HTTP3
 }
@@ -127,7 +127,7 @@ func (s *quicSocket) release() error {
 	return s.packets.Close()
 }
 
-// serve passes new connections to h from now on.
+// serve makes h the handler for new QUIC connections, and starts the listener if necessary.
 func (s *quicSocket) serve(h *HTTP3) error {
 	s.life.Lock()
 	defer s.life.Unlock()

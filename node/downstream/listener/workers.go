@@ -79,8 +79,8 @@ func (l *Listener) serveUntilIdle(a *acceptedConn) (idle bool) {
 	return a.resume != nil
 }
 
-// begin reads any PROXY protocol header and returns its client address, which is invalid if there is none. ok is false
-// if the connection was closed or forwarded.
+// begin reads the PROXY protocol header, if any, and returns the client address from it. client is the zero Addr
+// if there is no header. ok is false if the connection was closed or forwarded.
 func (l *Listener) begin(tcp *socket.Conn) (client netip.Addr, ok bool) {
 	header, ok := l.proxyHeader(tcp)
 	return header.Source.Addr(), ok && !l.forward(tcp, header)

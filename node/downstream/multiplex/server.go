@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
 
-// Conn is a client connection.
+// Conn is a multiplexed (HTTP/2 or HTTP/3) client connection.
 type Conn interface {
 	// GoAway asks the client to use another connection. In-flight requests complete.
 	GoAway()
@@ -88,7 +88,7 @@ type IdleConn struct {
 	Close func() bool
 }
 
-// IdleConns returns the connections that became idle no later than latest.
+// IdleConns returns the connections that became idle at or before the time given by latest.
 func (s *Server) IdleConns(latest int64) (idle []IdleConn) {
 	for _, c := range s.all() {
 		if since, ok := c.IdleSince(); ok && since <= latest {

@@ -198,8 +198,8 @@ func appendElement[T http1.Text](list []byte, value T, separator string) []byte 
 	return append(list, value...)
 }
 
-// invalid handles a value that HTTP/1.1 rejects. Control characters make the request malformed, while
-// surrounding whitespace results in an error response.
+// invalid handles a header value that is invalid in HTTP/1.1. Control characters make the request malformed,
+// while surrounding whitespace results in an error response.
 func invalid[T http1.Text](b *Builder, value T) {
 	if hasControls(value) {
 		b.malformed = true

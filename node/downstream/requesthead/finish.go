@@ -25,7 +25,7 @@ func (b *Builder) Length() int64 {
 	return int64(n)
 }
 
-// Method returns the method. It may be invalid.
+// Method returns the request method, which has not necessarily been validated.
 func (b *Builder) Method() []byte { return b.pseudo[method] }
 
 // Protocol returns the protocol of an extended CONNECT (RFC 8441, RFC 9220), or nil.

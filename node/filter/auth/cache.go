@@ -16,7 +16,8 @@ type cache[V any] struct {
 
 type credentialsHash [sha256.Size]byte
 
-// maxCached is the capacity of a cache, about 1 MiB. A full cache evicts a random entry.
+// maxCached is the maximum number of entries in a cache, which then occupies about 1 MiB. A full cache evicts a
+// random entry.
 const maxCached = 10_000
 
 func newCache[V any]() *cache[V] {

@@ -28,7 +28,7 @@ const (
 	// maxWaiting is the maximum number of queued requests. At the limit, the newest request in the longest
 	// queue is evicted.
 	maxWaiting = 200
-	// maxWait is the queue timeout.
+	// maxWait is the maximum time that a request waits in the queue for a password hashing slot.
 	maxWait = 5 * time.Second
 )
 
@@ -97,7 +97,8 @@ func (l *hashLimit) enqueue(address netip.Addr) chan bool {
 	return turn
 }
 
-// leave removes a timed-out request. It returns false if the request was already admitted or evicted.
+// leave removes a timed-out request from the queue. It returns false if the request was already admitted or
+// evicted.
 func (l *hashLimit) leave(address netip.Addr, turn chan bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

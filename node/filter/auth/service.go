@@ -173,7 +173,7 @@ func (f *forwardAuth) header(r *Request) http.Header {
 	return h
 }
 
-// identity extracts the identity from the headers of a 2xx response.
+// identity extracts the client's identity from the headers of the authentication service's 2xx response.
 func (f *forwardAuth) identity(h http.Header) (Identity, *Refusal) {
 	identity := Identity{Cookies: h["Set-Cookie"], Fields: make([]Field, 0, len(f.kept))}
 	for _, name := range f.kept {

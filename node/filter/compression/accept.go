@@ -31,8 +31,8 @@ func (p *Policy) Select(r *http1.Request) Coding {
 // identity is the index of the uncompressed coding in qualities.
 const identity Coding = 0
 
-// qualities holds the Accept-Encoding weights in thousandths, plus 1. Zero means that the coding is not
-// listed.
+// qualities holds the Accept-Encoding weights. Each is stored as the q-value times 1000, plus 1, so that zero
+// means the coding is not listed.
 type qualities struct {
 	listed [numCodings]int
 	others int // weight of "*"

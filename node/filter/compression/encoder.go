@@ -43,7 +43,8 @@ func (e *Encoders) Start(c Coding, w io.Writer) Encoder {
 	return Encoder{idle, pool}
 }
 
-// Release returns the encoder to its pool, even if the body is incomplete. It must not be used afterwards.
+// Release returns the encoder to its pool, even if the body is incomplete. The encoder must not be used
+// afterwards.
 func (e Encoder) Release() {
 	e.Reset(io.Discard) // drop the reference to the writer
 	e.pool.Put(e.codec)

@@ -23,7 +23,8 @@ func AppendTag(out, tag []byte) []byte {
 	return append(append(append(out, weak...), tag[:len(tag)-1]...), mark...)
 }
 
-// AppendOriginals appends a list of entity tags, replacing marked tags with the backend's originals.
+// AppendOriginals appends a list of entity tags to out, restoring the backend's original for each tag that was
+// marked as compressed.
 func AppendOriginals(out, list []byte) []byte {
 	for len(list) > 0 {
 		end := endOfTag(list)
@@ -56,7 +57,8 @@ func endOfTag(list []byte) int {
 	return begin + 1 + length + 1
 }
 
-// HasTag reports whether If-None-Match names the compressed form of tag.
+// HasTag reports whether If-None-Match contains the entity tag of the compressed variant of the response
+// identified by tag.
 func HasTag(r *http1.Request, tag []byte) bool {
 	if len(tag) < 2 || tag[0] != '"' {
 		return false

@@ -90,7 +90,7 @@ func (p *Page) escape(text string) string {
 
 // Set holds a route's custom error pages.
 type Set struct {
-	// Backend reports whether the pages also replace the bodies of backend errors.
+	// Backend reports whether the custom pages also replace the bodies of error responses from backends.
 	Backend bool
 	pages   map[int]*Page
 	classes map[int]*Page // keyed by the status code's first digit

@@ -10,7 +10,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Filter is a route's fault option.
+// Filter implements a route's fault option, which injects delays and aborts.
 type Filter struct {
 	delay   time.Duration
 	status  int // 0 if requests are not aborted

@@ -65,7 +65,7 @@ func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
 	return nil
 }
 
-// Check returns an error if client is denied or not allowed.
+// Check returns an error if client is on the denylist, or if there is an allowlist and client is not on it.
 func (f *Filter) Check(client netip.Addr) error {
 	contains := func(s *ipset.Set) bool { return s.Contains(client) }
 	switch {

@@ -24,8 +24,8 @@ import (
 const (
 	// MaxBody is the maximum size in bytes of a mirrored request body.
 	MaxBody = 64 << 10
-	// Overhead is the memory cost of a copy beyond the request itself: its goroutine, connection and response
-	// buffer.
+	// Overhead is the additional memory cost of a mirrored request, in bytes: its goroutine, connection and
+	// response buffer.
 	Overhead = 16 << 10
 	// maxActive is the maximum number of in-flight mirrored requests per target. Including their headers, they
 	// use at most 8 MiB.

@@ -15,7 +15,7 @@ import (
 
 // Mapping holds the backend's and the client's view of one request's URL.
 type Mapping struct {
-	// The backend's authority and the Host header sent to it.
+	// BackendAddress is the backend's host and port, and BackendHost is the Host header sent to the backend.
 	BackendAddress, BackendHost []byte
 	// BackendScheme is the scheme of the backend connection. A URL with the other scheme refers to another server,
 	// often on purpose, as in a redirect to https.
@@ -24,8 +24,8 @@ type Mapping struct {
 	PublicScheme, PublicHost []byte
 	// Prefix is the prefix that the route strips from the path.
 	Prefix string
-	// OuterPrefix is Prefix preceded by the prefixes stripped by proxies in front, as reported in
-	// X-Forwarded-Prefix. It is empty if they stripped nothing.
+	// OuterPrefix is Prefix preceded by the prefixes that proxies in front of this one stripped, as reported in
+	// X-Forwarded-Prefix. It is empty if those proxies stripped nothing.
 	OuterPrefix string
 
 	// BackendPrefix replaces Prefix in the backend's paths, on a route that rewrites paths.

@@ -141,7 +141,7 @@ func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int6
 	free := max(0, now+a.fill-k.tat) / a.emission
 	available := float64(free + reserved)
 	if demand <= available {
-		// The surplus is granted too, in equal parts: a burst can arrive at any node.
+		// Divide the surplus quota equally among the nodes, because a burst can arrive at any node.
 		c.allowed = min(free, int64(c.demand+(available-demand)/float64(len(k.claims))))
 		if len(k.claims) < int(a.nodes.Load()) {
 			// Leave quota for the next node that the client visits, because nodes running version 0.2.0 allow no
@@ -199,7 +199,8 @@ func (a *Allocator) Used() uint64 {
 
 func (c claim) live(now int64) bool { return now-c.at <= claimIntervals*int64(SyncInterval) }
 
-// claim returns a node's claim. At maxClaims, it replaces the least recently used one.
+// claim returns a node's quota claim, creating it if necessary. If there are already maxClaims claims, the new
+// claim replaces the least recently used claim.
 func (k *quota) claim(a *Allocator, node uint64, now int64) *claim {
 	if i := slices.IndexFunc(k.claims, func(c claim) bool { return c.node == node }); i >= 0 {
 		return &k.claims[i]

@@ -84,7 +84,7 @@ func (f *Filter) Usage(now time.Duration) Usage {
 	return f.local.Usage(now)
 }
 
-// verdict is the per-request state. It is zero if the request was not counted.
+// verdict is the rate limit decision for one request. It is the zero value if the request was not counted.
 type verdict struct {
 	Result
 	allowed bool

@@ -50,8 +50,8 @@ const (
 	bucketSlots = 8
 	// minBuckets is the initial size of a shard.
 	minBuckets = 2
-	// MaxKeys is the capacity of a Limiter, equivalent to 32 MiB. A full Limiter evicts the least-used key in
-	// the new key's buckets.
+	// MaxKeys is the maximum number of keys in a Limiter, which then occupies 32 MiB. To add a key, a full
+	// Limiter evicts the least-used key from the buckets that the new key hashes to.
 	MaxKeys    = 1 << 21
 	maxBuckets = MaxKeys / shards / bucketSlots
 )
@@ -122,8 +122,9 @@ func (l *Limiter) allow(key uint64, now, emission, fill int64) (Result, bool) {
 	return result(ahead, emission, fill), passes
 }
 
-// result returns the Result for a key. ahead is the time in nanoseconds until the key's theoretical arrival time
-// (TAT).
+// result returns the Result for a key. ahead is the time until the key's theoretical arrival time (TAT),
+// emission is the interval between requests at the configured rate, and fill is the time to refill the whole
+// burst. All are in nanoseconds.
 func result(ahead, emission, fill int64) Result {
 	out := Result{Remaining: uint32(max(0, (fill-ahead)/emission)), ResetAfter: time.Duration(ahead)}
 	if out.Remaining == 0 {
@@ -239,7 +240,7 @@ func (s *shard) active(now int64) (n int) {
 
 // Usage describes a Limiter for metrics.
 type Usage struct {
-	// Keys counts the keys that are not idle; Bytes is the memory of all entries.
+	// Keys is the number of keys that are not idle. Bytes is the memory used by all entries, in bytes.
 	Keys, Bytes int
 	// Limited counts rejected requests, and Evicted the keys dropped for lack of space, both since New.
 	Limited, Evicted uint64

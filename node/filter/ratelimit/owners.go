@@ -25,7 +25,8 @@ type candidate struct {
 	suspect     bool // another node may have failed to reach it
 }
 
-// NewOwners returns an Owners with self as the only member. The local node always counts as reachable.
+// NewOwners returns an Owners whose only member is self, the local node. The local node always counts as
+// reachable.
 func NewOwners(self string) *Owners {
 	return &Owners{self: self, members: []candidate{newCandidate(self)}}
 }
@@ -92,7 +93,7 @@ func score(hash, key uint64) uint64 {
 	return x ^ x>>31
 }
 
-// Owner returns the name of the key's owner.
+// Owner returns the name of the node that owns the rate limit key.
 func (o *Owners) Owner(key uint64) string {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -119,7 +119,7 @@ func (q *Quotas) Allow(key uint64, nodes int, now time.Duration) (Result, bool) 
 	return state, passes
 }
 
-// allowQuota spends the owner's grant.
+// allowQuota reports whether a request fits in the quota granted by the key's owner and, if so, deducts it.
 func (k *localQuota) allowQuota(q *Quotas, now int64) (Result, bool) {
 	passes := k.allowed > 0
 	if passes {
@@ -226,7 +226,7 @@ func (k *localQuota) restore(r QuotaRequest) {
 	k.unreported += min(r.Used, math.MaxUint32-k.unreported)
 }
 
-// Passed counts the requests that Quotas allowed, by reason.
+// Passed counts the requests that Quotas allowed, broken down by the reason they were allowed.
 type Passed struct {
 	// ByQuota counts requests covered by an owner's grant, and ByShare requests covered by the local share or
 	// headroom.

@@ -24,8 +24,8 @@ type editedField struct {
 	value Template
 }
 
-// newEdits compiles edits, or returns nil if there are none. Host is returned separately, because the engine writes
-// it.
+// newEdits compiles header edits, or returns nil if there are none. The template for the Host header is returned
+// separately, because the engine writes that header itself.
 func newEdits(key string, m *resourcev1.FieldEdits, c *compiler) (edits *Edits, host Template, err error) {
 	e := &Edits{}
 	for _, name := range m.GetRemove() {

@@ -66,7 +66,7 @@ type templatePart struct {
 	adjacent   bool // the group belongs to the section's regex, not the route's
 }
 
-// Part returns the text or the variable of part i.
+// Part returns the literal text or the variable of the template's i'th part.
 func (t Template) Part(i int) (literal string, variable model.Variable) {
 	return t[i].literal, t[i].variable
 }

@@ -74,7 +74,8 @@ func (s *Site) access(t testing.TB) proxy.Access {
 	return access
 }
 
-// To returns a site that strips path and forwards to the given loopback ports.
+// To returns a Site with a prefix route for path that strips the prefix and forwards to the given loopback
+// ports.
 func To(path string, ports ...uint32) Site {
 	s := Site{Route: &resourcev1.Route{Path: path, Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, StripPath: true}}
 	for _, port := range ports {

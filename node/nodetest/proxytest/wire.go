@@ -168,7 +168,8 @@ func Scripted(t testing.TB, conns ...Step) (*nodetest.RawBackend, func() int) {
 	}
 }
 
-// Request reads a request with its body. It returns false if the request is invalid or incomplete.
+// Request reads a request and returns it with its body. The boolean result is false if the request is invalid or
+// incomplete.
 func (w *Wire) Request() (*http.Request, string, bool) {
 	r, err := http.ReadRequest(w.In)
 	if err != nil {

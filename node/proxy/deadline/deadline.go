@@ -69,7 +69,7 @@ type Timer struct{ due atomic.Int64 }
 
 func word(p Phase, due int64) int64 { return due<<phaseBits | int64(p) }
 
-// Set starts a phase. The timer must be clear or expired.
+// Set starts phase p with the deadline due. The timer must be cleared or expired.
 func (t *Timer) Set(p Phase, due int64) { t.due.Store(word(p, due)) }
 
 // Clear removes the deadline, even if it has expired.
@@ -154,7 +154,7 @@ func (w *Watch) Arm(t *Timer, p Phase, due int64) bool {
 	return false
 }
 
-// settle waits for an interruption in progress to finish.
+// settle waits for the sweeper to finish any interruption that is in progress.
 func (w *Watch) settle() {
 	w.shard.mu.Lock()
 	defer w.shard.mu.Unlock()

@@ -60,7 +60,7 @@ func (p *progress) renewed(t *Timer, lastCheck int64) (renewed, active bool) {
 	return true, true
 }
 
-// extend restarts the timeout from now, unless the timer has changed.
+// extend restarts the timeout from now, unless t's deadline has changed since p recorded it.
 func (p *progress) extend(t *Timer, now int64) {
 	due := (now+p.span)<<phaseBits | p.due&phaseMask
 	if due > p.due && t.due.CompareAndSwap(p.due, due) {

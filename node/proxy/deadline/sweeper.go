@@ -38,7 +38,8 @@ const (
 
 // shard holds a subset of the watches. A busy connection remains in the hot list and never locks mu.
 type shard struct {
-	// mu guards lists and the Watch fields documented as such. The sweeper holds it during an interruption.
+	// mu guards lists and the Watch fields documented as guarded by it. The sweeper holds mu while it interrupts
+	// a connection.
 	mu    sync.Mutex
 	lists [listCount][]*Watch
 	_     [64]byte

@@ -21,7 +21,8 @@ type Policy struct {
 	budget         *budget
 }
 
-// New returns the policy for r, or nil if r is nil. window is the budget's window; zero means 10 s.
+// New returns the retry policy for r, or nil if r is nil. window is the time window of the retry budget; zero
+// means 10 s.
 func New(r *resourcev1.Retries, window time.Duration) *Policy {
 	if r == nil {
 		return nil

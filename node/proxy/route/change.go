@@ -24,7 +24,7 @@ type Change[T any] struct {
 func (t *Table[T]) Change(changes []Change[T], step func()) (next *Table[T], ok bool, err error) {
 	c := updater[T]{Table: *t}
 	c.values = slices.Clone(t.values)
-	// Remove first, because a new rule may take an old rule's place.
+	// Remove the old rules first, because a new rule may take an old rule's place.
 	for i := range changes {
 		step()
 		if !c.removeOld(&changes[i]) {
@@ -77,8 +77,8 @@ func isRegex[T any](r *Rule[T]) bool {
 
 func hasPriority[T any](r *Rule[T]) bool { return r != nil && r.Conditions.Priority != 0 }
 
-// removeOld removes the old rule, or just replaces its value if nothing else changes. It returns false if
-// Compile is needed.
+// removeOld removes change.Old from the table, or updates it in place if only its value changes. It returns
+// false if the change requires a full Compile.
 func (c *updater[T]) removeOld(change *Change[T]) bool {
 	moves := change.replacesRule()
 	if hasPriority(change.Old) || hasPriority(change.New) || moves && (isRegex(change.Old) || isRegex(change.New)) {
@@ -103,7 +103,7 @@ func (c *updater[T]) removeOld(change *Change[T]) bool {
 	return c.removeFromTrees(change.Old, number)
 }
 
-// numberOf returns the number of r, or -1 if it is not in the table.
+// numberOf returns the index of rule r, or -1 if r is not in the table.
 func (c *updater[T]) numberOf(r *Rule[T]) int32 {
 	host := ""
 	if len(r.Hosts) > 0 {
@@ -172,7 +172,8 @@ func (c *updater[T]) removeFromTrees(r *Rule[T], number int32) (ok bool) {
 	return err == nil
 }
 
-// insertNew adds the new rule, unless removeOld has only replaced the value.
+// insertNew adds the change's new rule, if any. It does nothing if only the rule's value changed, because
+// removeOld has already updated it.
 func (c *updater[T]) insertNew(change *Change[T]) *RuleError {
 	if change.New == nil || !change.replacesRule() {
 		return nil

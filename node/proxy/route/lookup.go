@@ -11,8 +11,8 @@ import (
 // request could tie up a CPU on a large config.
 const baseBudget = 8 << 20
 
-// regexBudget is added per regex rule, so that the first KiB of a path can always be matched against every
-// regex.
+// regexBudget is the number of bytes added to a lookup's comparison budget for each regex rule, so that the
+// first KiB of a path can always be matched against every regex.
 const regexBudget = 1 << 10
 
 // ErrTooLong is returned by Lookup if a request exceeds the comparison budget.

@@ -149,7 +149,8 @@ const (
 	isUnreserved             // RFC 3986 section 2.3
 )
 
-// classes is a lookup table because it is consulted for every byte of every request path.
+// classes maps each byte to its class bits. It is a lookup table because every byte of every request path is
+// classified.
 var classes = func() (table [256]uint8) {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~"
 	for _, c := range []byte(letters) {

@@ -99,9 +99,9 @@ func (t *Table[T]) matchSlot(at slot, l *lookup) int32 {
 	return 0
 }
 
-// matchUp returns 1 + the number of the best rule at or above a tree node, or 0 if no rule matches. found is the
-// conditional slot that the tree returned for the node. If none of that slot's rules match, matchUp tries the
-// node's prefix rules and then shorter prefixes.
+// matchUp returns the index plus 1 of the best rule at or above a tree node, or 0 if no rule matches. found is
+// the conditional slot that the tree returned for the node. If none of that slot's rules match, matchUp tries
+// the node's prefix rules and then shorter prefixes.
 func (t *Table[T]) matchUp(found slot, number int32, l *lookup) int32 {
 	if found == t.paths.nodes[number].exact {
 		if rule := t.matchSlot(found, l); rule != 0 {

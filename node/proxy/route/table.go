@@ -57,7 +57,7 @@ type Table[T any] struct {
 	removed int
 	// Number of bytes that one lookup may compare.
 	budget int
-	// Whether any rule has a nonzero priority.
+	// prioritized is set if any rule has a nonzero priority.
 	prioritized bool
 }
 
@@ -342,7 +342,7 @@ func (t *Table[T]) nextWildcard(host []byte) []byte {
 	}
 }
 
-// findIn returns the number of the best rule in c, or -1.
+// findIn returns the index of the best matching rule in c, or -1 if no rule matches.
 func (t *Table[T]) findIn(c hostRules, path []byte, l *lookup) int32 {
 	if c.root != 0 {
 		rule, node := t.paths.find(c.root, path)

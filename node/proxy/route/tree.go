@@ -33,7 +33,8 @@ type bucket struct {
 	node int32
 }
 
-// newTree returns a tree sized for rules that differ only in their last segment.
+// newTree returns a tree with capacity for the given number of rules, assuming that their paths differ only in
+// the last segment.
 func newTree(rules int) tree {
 	t := tree{seed: maphash.MakeSeed(), nodes: make([]node, 1, rules+2)}
 	if rules > 0 {

@@ -46,8 +46,9 @@ func (s *stats) meter(set *meter.Set) *meter.Route {
 	return s.counts
 }
 
-// NewRoute compiles a route. The pool's backends must have Spec.TCP set. addresses may be nil. config is required
-// only if the route terminates TLS. before is the route's previous revision, or nil.
+// NewRoute compiles a TCP route. The pool's backends must have Spec.TCP set. The addresses filter may be nil,
+// and config is required only if the route terminates TLS. The before argument is the route's previous revision,
+// or nil.
 func NewRoute(
 	name string, r *resourcev1.Route, pool *upstream.Pool, addresses *ip.Filter, config *tls.Config, before *Route,
 ) *Route {
@@ -131,7 +132,7 @@ func (r *Route) awaitsVerdict() bool {
 
 // Table holds the TCP routes of one listener. It is immutable once connections use it.
 type Table struct {
-	// ServesHTTP is set if the listener serves the connections that match no route. Otherwise they are closed.
+	// ServesHTTP is set if connections that match no TCP route are served as HTTP. Otherwise they are closed.
 	ServesHTTP bool
 
 	bySNI    map[string]*Route

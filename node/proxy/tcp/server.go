@@ -179,8 +179,8 @@ func (s *Server) admit(r *Route, client netip.Addr) *failure {
 	return nil
 }
 
-// Rejects returns the status and reason for which a client's connection would be rejected, or 0. If client is
-// invalid, the ip option is ignored.
+// Rejects returns the status and reason with which a client's connection would be rejected. status is 0 if the
+// connection would be accepted. If client is not a valid address, the route's ip option is ignored.
 func (s *Server) Rejects(r *Route, client netip.Addr) (status int, reason string) {
 	f := s.admit(r, client)
 	if f != nil && f.status == http.StatusForbidden && !client.IsValid() {

@@ -79,9 +79,9 @@ func (s *Set) stopAccepting() {
 	}
 }
 
-// webSocketDrainTime is the longest drain in which Close starts closing WebSockets immediately. Supervisors
-// often kill a process 10 s after SIGTERM, and the closing handshake should complete by then. A longer drain
-// gives WebSockets time to finish on their own.
+// webSocketDrainTime is the longest drain timeout for which Close starts closing WebSockets immediately.
+// Supervisors often kill a process 10 s after SIGTERM, and the closing handshake should complete by then. With a
+// longer timeout, Close first gives WebSockets time to finish on their own.
 const webSocketDrainTime = 20 * time.Second
 
 // closeByDeadline closes tunnels gradually until deadline, WebSockets first. It returns early if none remain
@@ -94,8 +94,8 @@ func (s *Set) closeByDeadline(ctx context.Context, deadline time.Time) int {
 	return ended + s.closeEvenly(ctx, time.Until(deadline)-half, half, false)
 }
 
-// closeEvenly waits for delay, then closes all tunnels, or only the WebSockets, evenly over window. It
-// returns the number closed.
+// closeEvenly waits for delay and then closes the tunnels at an even rate over window. If webSockets is set, it
+// closes only WebSocket tunnels. It returns the number of tunnels closed.
 func (s *Set) closeEvenly(ctx context.Context, delay, window time.Duration, webSockets bool) (ended int) {
 	if webSockets && len(s.remaining(true)) == 0 {
 		return 0

@@ -130,7 +130,7 @@ func (c *copier) publishCounts() {
 	}
 }
 
-// read waits for data. The data is valid until putBuffer.
+// read blocks until data is available and returns it. The returned slice is valid until putBuffer is called.
 func (c *copier) read() ([]byte, error) {
 	n, err := 0, error(nil)
 	into := c.minBuf

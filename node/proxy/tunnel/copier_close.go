@@ -10,7 +10,7 @@ import (
 const (
 	// frameTimeout limits the wait for a frame boundary, where a Close frame can be sent.
 	frameTimeout = 2 * time.Second
-	// closeTimeout limits the subsequent wait for the peers' Close frames.
+	// closeTimeout limits the wait for the peers' Close frames, once a frame boundary has been reached.
 	closeTimeout = 3 * time.Second
 	// goingAway is the close status "going away" (RFC 6455 section 7.4.1).
 	goingAway = 1001

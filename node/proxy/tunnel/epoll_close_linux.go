@@ -59,7 +59,8 @@ func (e *epollTunnel) finishFrame(d direction, b []byte) (rest []byte) {
 	}
 }
 
-// sendClose writes b, the rest of the proxy's Close frame.
+// sendClose writes b, the unsent part of the proxy's Close frame, and returns the bytes that still remain to be
+// written.
 func (e *epollTunnel) sendClose(d direction, b []byte) (rest []byte) {
 	h := &e.halves[d]
 	n, errno := e.write(d, b)

@@ -167,7 +167,8 @@ func (e *epollTunnel) advance(d direction) {
 	}
 }
 
-// read writes the pending data of a direction, and then reads once into the reactor's buffer. It handles EOF and errors.
+// read flushes the pending data of direction d, then reads once into the reactor's buffer and returns the data
+// read. It handles EOF and errors.
 func (e *epollTunnel) read(d direction) []byte {
 	h := &e.halves[d]
 	if h.pending != nil && !e.flushPending(d) || e.ended || h.step == stepDone || !h.readable {
@@ -242,7 +243,8 @@ func (e *epollTunnel) flushPending(d direction) bool {
 	return false
 }
 
-// process handles b according to the current step and returns the unwritten remainder.
+// process handles the data b read in direction d, according to that direction's current step (copying or
+// closing), and returns the unwritten remainder.
 func (e *epollTunnel) process(d direction, b []byte) (rest []byte) {
 	h := &e.halves[d]
 	switch h.step {

@@ -59,8 +59,8 @@ func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
 	return true, nil
 }
 
-// kernelSocket returns c's TCP connection, or nil if c cannot be used in an epollTunnel because it transforms
-// the data or is a backend connection that package upstream tracks and that has no Detach method.
+// kernelSocket returns c's TCP connection, or nil if c cannot be used in an epollTunnel. That is the case if c
+// transforms the data, or if c is tracked by package upstream and has no Detach method.
 func kernelSocket(c net.Conn) syscall.Conn {
 	if _, isCounted := c.(interface{ Plain() *socket.Conn }); isCounted {
 		if _, canDetach := c.(interface{ Detach() io.Closer }); !canDetach {

@@ -54,8 +54,8 @@ func (f *frameTracker) scan(p []byte) {
 	}
 }
 
-// next consumes p up to the end of the current frame and returns the number of bytes consumed. Once done, it
-// consumes all of p.
+// next consumes p up to the end of the current frame and returns the number of bytes consumed. After a Close
+// frame or a malformed frame, it consumes all of p.
 func (f *frameTracker) next(p []byte) int {
 	for i := 0; i < len(p); {
 		switch f.stage {

@@ -268,9 +268,9 @@ func (r *reactor) register(t *epollTunnel) error {
 	return nil
 }
 
-// unregister undoes a partial register; end is the first direction that was not registered. It removes the
-// sockets from epoll explicitly: closing the duplicates does not, because the original connections remain
-// open.
+// unregister undoes a partially completed call to register; end is the first direction that was not registered.
+// It removes the sockets from epoll explicitly. Closing the duplicated descriptors would not remove them,
+// because the original connections remain open.
 func (r *reactor) unregister(t *epollTunnel, end direction) {
 	for d := range end {
 		r.poll.Remove(int(t.halves[d].fd)) // cannot fail for a registered socket

@@ -147,8 +147,9 @@ func (s *Set) cancelDrain() {
 	}
 }
 
-// closeGradually closes the queued tunnels over the given duration. drain is the Drain's stopDrain channel,
-// or nil when called for Retain. It returns early if drain is closed or Close takes over.
+// closeGradually closes the queued tunnels over the given duration. drain is the stopDrain channel of the
+// current drain, or nil if the tunnels are closed on behalf of Retain. closeGradually returns early if drain is
+// closed or Close is called.
 func (s *Set) closeGradually(queue []liveTunnel, over time.Duration, limiter capacityLimiter, drain chan struct{}) {
 	steps := stepCount(len(queue), over)
 	ticker := time.NewTicker(max(over/time.Duration(steps), time.Microsecond))

@@ -234,7 +234,7 @@ func (s *Set) add(l liveTunnel) (retained bool, err error) {
 	return !info.ending, nil
 }
 
-// remove is called once per tunnel, after it has finished.
+// remove unregisters a finished tunnel and adds its counters to the set's totals. It is called once per tunnel.
 func (s *Set) remove(l liveTunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -66,7 +66,7 @@ func (b *body) reserve(n int) bool {
 	return ok
 }
 
-// charge is like reserve, but evicts nothing. n may be negative.
+// charge is like reserve, but does not evict cache entries. n may be negative.
 func (b *body) charge(n int) {
 	b.store.charge(int64(n))
 	b.account(int64(n))

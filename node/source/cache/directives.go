@@ -35,7 +35,7 @@ type directives struct {
 }
 
 // parse adds the directives in one header value. The qualified forms of private and no-cache are treated as
-// unqualified, as section 5.2.2 permits.
+// unqualified, as RFC 9111 section 5.2.2 permits.
 func (d *directives) parse(value []byte) {
 	for len(value) > 0 {
 		var directive []byte

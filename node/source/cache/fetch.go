@@ -223,8 +223,8 @@ func (t *transaction) completeInBackground(r *filter.Response, requested time.Ti
 	}
 }
 
-// refresh revalidates the entry in the background, unless that is already in progress. It reports false if the
-// caller must revalidate it instead.
+// refresh revalidates the entry in the background, unless a revalidation is already in progress. It reports
+// false if the caller must revalidate the entry itself.
 func (t *transaction) refresh() bool {
 	if t.c.Request.Method != http1.GET || t.request.noStore {
 		return true // the next GET refreshes it

@@ -49,8 +49,8 @@ func (f *fill) start() {
 	f.running.Go(f.run)
 }
 
-// run copies the body. For a known length, body.data must have that length. Waiting requests are released after
-// maxFillWait.
+// run copies the response body into the cache. If the content length is known, body.data must already have that
+// length. Waiting requests are released after maxFillWait.
 func (f *fill) run() {
 	timer := time.AfterFunc(maxFillWait, func() { f.waiting.finish(pass) })
 	defer timer.Stop()

@@ -21,8 +21,8 @@ type flight struct {
 	joined  bool    // guarded by Store.mu
 }
 
-// join returns the in-flight fetch for key, and whether this call created it. If so, the caller must finish the
-// flight.
+// join returns the in-flight fetch for key, creating it if necessary. leads reports whether this call created
+// the flight, in which case the caller must finish it.
 func (s *Store) join(route *Route, key []byte) (f *flight, leads bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

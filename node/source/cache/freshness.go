@@ -174,8 +174,9 @@ func parseDate(value []byte) (time.Time, bool) {
 	return date, err == nil
 }
 
-// storableStatus excludes interim and partial responses, authentication challenges, the results of
-// preconditions and ranges, and the statuses of RFC 6585.
+// storableStatus reports whether a response with this status may be cached. It excludes interim and partial
+// responses, authentication challenges, the results of preconditions and range requests, and the statuses of RFC
+// 6585.
 func storableStatus(status int) bool {
 	return status >= 200 && !slices.Contains([]int{206, 304, 401, 407, 412, 416, 428, 429, 431, 511}, status)
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// A key is a sequence of NUL-terminated fields; no part of a request can contain NUL. It starts with the URL,
-// as "host NUL path?query", by which entries are invalidated and purged.
+// A cache key is a sequence of NUL-terminated fields; no part of a request can contain NUL. The key starts with
+// the URL, in the form "host NUL path?query". Invalidation and purging match on that prefix.
 
 // appendURL appends the first two fields of a key.
 func (rt *Route) appendURL(out, host, path, query []byte, hasQuery bool) []byte {
@@ -61,7 +61,8 @@ func mayMatch(pair []byte, names []string) bool {
 	return false
 }
 
-// similar compares names, ignoring case and the punctuation that CGI and PHP convert to underscores.
+// similar reports whether name equals want, ignoring case and treating '-', '.' and ' ' as underscores, as CGI
+// and PHP do.
 func similar(name []byte, want string) bool {
 	fold := func(c byte) byte {
 		switch {

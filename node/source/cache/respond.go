@@ -96,7 +96,8 @@ func (t *transaction) meetsIfRange(h *filter.Header) bool {
 	return ok && bytes.Equal(value, validator)
 }
 
-// selectRange turns r into a 206 or 416. It ignores a malformed Range, and multiple ranges (RFC 9110 section 14.2).
+// selectRange applies the request's Range header, turning r into a 206 or 416 response. It ignores a Range
+// header that is malformed or lists multiple ranges (RFC 9110 section 14.2).
 func (t *transaction) selectRange(r *filter.Response) {
 	size := int64(len(t.reader.rest))
 	start, end, ok := parseRange(t.c.Request.EndToEnd("range"), size)
@@ -115,7 +116,8 @@ func (t *transaction) selectRange(r *filter.Response) {
 	r.Header.Buf = append(strconv.AppendInt(append(out, '/'), size, 10), "\r\n"...)
 }
 
-// parseRange parses a single byte range. The range is unsatisfiable if start is not below end.
+// parseRange parses a Range header with a single byte range. end is exclusive, and the range is unsatisfiable if
+// start >= end.
 func parseRange(value []byte, size int64) (start, end int64, ok bool) {
 	if !hasPrefix(value, "bytes=") {
 		return 0, 0, false

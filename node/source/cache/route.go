@@ -45,8 +45,8 @@ func New(name string, r *resourcev1.Route) *Route {
 	}
 }
 
-// Serve responds from s or from the origin. If the returned response has a nil Reader, it is the origin's
-// response, passed through. Serve returns nil if the origin has failed the request.
+// Serve responds from the cache store s or from the origin o. If the returned response has a nil Reader, it is
+// the origin's response, passed through. Serve returns a nil response if the request to the origin failed.
 func (rt *Route) Serve(c *filter.Context, s *Store, o source.Origin) (*filter.Response, meter.CacheResult) {
 	t := rt.begin(c, s, o)
 	r := t.serve()

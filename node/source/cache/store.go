@@ -15,7 +15,7 @@ import (
 const entryOverhead = 640
 
 // smallBody is the size in bytes up to which a body usually fits in the client's socket buffer or flow-control
-// window, so that a slow client does not hold it.
+// window, so that a slow client does not keep the body in memory.
 const smallBody = 64 << 10
 
 // scanBatch is the number of entries that a scan visits before releasing the lock.
@@ -77,7 +77,7 @@ func NewStore(memory *budget.Budget) *Store {
 	return s
 }
 
-// Stats describes a store.
+// Stats holds a cache store's response count, size, size limit and eviction count.
 type Stats struct {
 	Responses    int
 	Bytes, Limit int64
@@ -121,8 +121,8 @@ func (s *Store) charge(n int64) {
 	s.memory.AddCached(n)
 }
 
-// admits reports whether a body of the given size may be filled. Large bodies are rejected while requests hold more
-// than half of the store, so that slow clients cannot displace all other responses.
+// admits reports whether a response body of the given size may be cached. Large bodies are rejected while
+// in-flight requests hold more than half of the store, so that slow clients cannot displace all other responses.
 func (s *Store) admits(size int64) bool { return size <= smallBody || s.held.Load() <= s.limit()/2 }
 
 // reserve charges n bytes, evicting entries if necessary. It reports false if they do not fit.
@@ -183,8 +183,8 @@ func (s *Store) announce(route *Route, key []byte, urlLength int) *entry {
 	return e
 }
 
-// commit stores e and its marker, which may be nil, in place of a pending entry. It stores nothing if the
-// response was purged in the meantime or does not fit.
+// commit replaces a pending entry with e and its Vary marker, which may be nil, and reports whether it stored e.
+// It stores nothing if the response was purged in the meantime or does not fit.
 func (s *Store) commit(pending, marker, e *entry) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -208,7 +208,7 @@ func (s *Store) put(e *entry) {
 	s.insert(e)
 }
 
-// forget removes a marker, if it exists.
+// forget removes the marker entry at the given slot, if there is one.
 func (s *Store) forget(at slot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

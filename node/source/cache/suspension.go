@@ -22,7 +22,7 @@ type suspension struct {
 	lastBeat     atomic.Int64 // 0 until the first Resume: a node without a control node gets no purges
 }
 
-// Suspend hides the responses stored so far, for the duration d or until Resume.
+// Suspend prevents the responses cached so far from being served, for the duration d or until Resume.
 func (s *suspension) Suspend(d time.Duration) {
 	now := time.Now()
 	s.since.Store(now.UnixNano())

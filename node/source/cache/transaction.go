@@ -285,7 +285,8 @@ func (t *transaction) flightKey() []byte {
 	return t.scratch
 }
 
-// mayCollapse reports whether the request and others are likely to share one response. e may be nil.
+// mayCollapse reports whether the request is eligible for request collapsing, because concurrent requests can
+// probably share its response. e may be nil.
 func (t *transaction) mayCollapse(e *entry) bool {
 	return t.c.Request.Method == http1.GET && !t.request.noStore && (e == nil || e.lifetime > 0) && !t.knownUncacheable()
 }

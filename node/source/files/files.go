@@ -32,7 +32,8 @@ type Source struct {
 // mount is a site or directory served under the route's path.
 type mount struct {
 	volume
-	// key identifies the mount across revisions, and id is its site. Both are empty for node_dir.
+	// key identifies the mount across revisions, and id identifies the mounted site. Both are empty for a
+	// node_dir mount.
 	key string
 	id  site.ID
 	// alias is an optional prefix of request paths.

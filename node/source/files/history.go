@@ -27,7 +27,7 @@ type history struct {
 	records   atomic.Pointer[records] // immutable
 }
 
-// records is keyed by mount key.
+// records maps each mount key to the mount's current, previous and upcoming sites.
 type records map[string]record
 
 type record struct {

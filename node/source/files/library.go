@@ -20,7 +20,7 @@ import (
 type Options struct {
 	// Store holds the uploaded sites.
 	Store *sitestore.Store
-	// HistoryFile, if set, keeps the previous and upcoming sites across restarts.
+	// HistoryFile, if set, is the file that records the previous and upcoming sites across restarts.
 	HistoryFile string
 	// Allowed lists the absolute paths below which node_dir may point.
 	Allowed []string
@@ -98,7 +98,7 @@ func (l *Library) Activate(sources, withoutHistory []*Source) {
 	}
 }
 
-// Digest returns the value passed to SetDigest, possibly by an earlier process.
+// Digest returns the bundle digest last passed to SetDigest, which may have been called by an earlier process.
 func (l *Library) Digest() string {
 	l.history.mu.Lock()
 	defer l.history.mu.Unlock()

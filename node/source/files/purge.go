@@ -68,7 +68,8 @@ func (s *Source) hasLeftover(match func(public string) bool) bool {
 	return false
 }
 
-// LastPurge returns the sequence number passed to SetLastPurge, possibly by an earlier process.
+// LastPurge returns the sequence number of the last applied purge, as recorded by SetLastPurge in this or an
+// earlier process.
 func (l *Library) LastPurge() uint64 {
 	l.history.mu.Lock()
 	defer l.history.mu.Unlock()

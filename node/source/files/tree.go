@@ -46,7 +46,7 @@ func (t *tree) open(q *request) (bool, error) {
 	return ok, nil
 }
 
-// trees shares the index of a site between routes and revisions.
+// trees caches site indexes, so that routes and revisions that serve the same site share one index.
 type trees struct {
 	store *sitestore.Store
 

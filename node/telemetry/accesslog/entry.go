@@ -46,7 +46,8 @@ type Entry struct {
 	Cache string
 	// Endpoint is the address at which Backend was contacted.
 	Endpoint string
-	// Part is the 1-based traffic split part that served the request, or 0 without a split.
+	// Part is the 1-based index of the traffic split entry that served the request, or 0 if the route has no
+	// split.
 	Part int
 }
 

@@ -89,7 +89,7 @@ func fieldNamed(name string) *field {
 	return nil
 }
 
-// chosen returns the named fields, or all fields if names is empty.
+// chosen returns the named access log fields, or all fields if names is empty.
 func chosen(names []string) []field {
 	if len(names) == 0 {
 		return fields

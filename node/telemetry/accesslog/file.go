@@ -173,7 +173,8 @@ func (f *File) rotateIfFull(open *os.File) (bool, error) {
 // rotation and logrotate do not delete each other's files.
 func (f *File) numbered(n int) string { return f.target + ".full." + strconv.Itoa(n) }
 
-// swap replaces old with next, unless the File has been closed.
+// swap replaces old with next and reports whether it did. It does nothing if the File has been closed or old is
+// no longer the current file.
 func (f *File) swap(old, next *os.File) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -22,7 +22,8 @@ type ring struct {
 	tail atomic.Uint64 // next position to read; advanced only by the consumer
 	_    [blockSize - 8]byte
 
-	// states holds a committed record's block count at its first block, and 0 elsewhere.
+	// states has one element per block. The element for a committed record's first block holds the record's
+	// length in blocks; all others are 0.
 	states []atomic.Uint32
 	data   []byte
 	mask   uint64
@@ -64,7 +65,7 @@ func (r *ring) reserve(blocks uint64) (at uint64, halfFull, ok bool) {
 	}
 }
 
-// bytes returns the memory of reserved blocks.
+// bytes returns the byte slice that backs the given reserved blocks.
 func (r *ring) bytes(at, blocks uint64) []byte {
 	begin, end := (at&r.mask)*blockSize, (at&r.mask+blocks)*blockSize
 	return r.data[begin:end:end]

@@ -12,7 +12,7 @@ import (
 const (
 	// batchSize is the flush threshold in bytes. A write may exceed it by one line.
 	batchSize = 64 << 10
-	// checkInterval is the interval at which a File's path is checked.
+	// checkInterval is the interval between checks of whether the log file must be reopened.
 	checkInterval = time.Second
 )
 

@@ -88,7 +88,7 @@ func (n *Log) dueSummaries(now time.Time) []summary {
 	return lines
 }
 
-// report writes the summaries that are due.
+// report logs the summaries of suppressed failures that are due at now.
 func (n *Log) report(now time.Time) {
 	for _, line := range n.dueSummaries(now) {
 		n.Logger.Log(context.Background(), line.level, "further requests failed", "class", line.Class, "route", line.Route,

@@ -19,7 +19,7 @@ func (r CacheResult) String() string {
 	return [numCacheResults]string{"", "hit", "stale", "revalidated", "miss", "bypass"}[r]
 }
 
-// cacheCounters counts a route's requests by result, with one cache line per shard.
+// cacheCounters counts a route's requests by cache result. Each shard occupies its own CPU cache line.
 type cacheCounters [maxShards]struct {
 	results [numCacheResults]atomic.Uint64
 	_       [64 - 8*numCacheResults]byte

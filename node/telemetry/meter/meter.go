@@ -33,7 +33,7 @@ const (
 	unknown = "unknown"
 )
 
-// Senders of rejected messages.
+// Possible senders of a rejected HTTP message.
 const (
 	Client = iota
 	Backend
@@ -49,8 +49,8 @@ type Options struct {
 	// RejectReasons are the "reason" label values, indexed as in Rejected. They must be unique and not
 	// "unknown".
 	RejectReasons []string
-	// Classes are the "class" label values, indexed as in Failed. There may be at most 12, unique and not
-	// "unknown".
+	// Classes are the values of the "class" label, indexed as in Failed. There may be at most 12. They must be
+	// unique, and none may be "unknown".
 	Classes []string
 }
 
@@ -192,7 +192,7 @@ func (s *Set) Forget(name string) {
 	delete(s.routes, label(name))
 }
 
-// label replaces invalid UTF-8, which would break scraping.
+// label returns name as a metric label value. It replaces invalid UTF-8, which would break scraping.
 func label(name string) string { return strings.ToValidUTF8(name, "\ufffd") }
 
 // AddInFlight adds delta, which may be negative, to the in-flight request count. A request may start and

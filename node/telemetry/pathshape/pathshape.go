@@ -13,7 +13,7 @@ const (
 	// maxWords is the maximum number of distinct repeated words at one path position. A position with more words
 	// probably holds user or product names, and is masked.
 	maxWords = 30
-	// maxLetters is the maximum word length.
+	// maxLetters is the maximum length of a path segment that is treated as a word.
 	maxLetters = 16
 	// maxConsonants is the maximum number of consecutive consonants in a word. Random strings usually exceed
 	// this limit.
@@ -23,7 +23,7 @@ const (
 // Path is a request path.
 type Path struct {
 	Path []byte
-	// Known is the length of the prefix that appears in the config and is kept verbatim.
+	// Known is the length of the path prefix that appears in the config. That prefix is never masked.
 	Known int
 }
 

@@ -23,7 +23,7 @@ type RequestSpan struct {
 
 // AttemptSpan describes a backend attempt using OpenTelemetry's HTTP client conventions.
 type AttemptSpan struct {
-	// Number is 1 for the first attempt.
+	// Number is the 1-based attempt number.
 	Number       int
 	Method, Path []byte
 	// Address is host:port. Host and Port are its parts; the port is 0 for a Unix socket.

@@ -1,6 +1,6 @@
 package balance
 
-// random selects by weight alone.
+// random selects backends at random, in proportion to their weights.
 type random struct {
 	shares *Weighted
 	random func() uint64

@@ -200,7 +200,7 @@ func (h *windows) push(w window) {
 	*h = s
 }
 
-// pop removes and returns the first window.
+// pop removes and returns the window at the top of the heap.
 func (h *windows) pop() window {
 	s := *h
 	first := s[0]

@@ -74,7 +74,7 @@ func NewMaglev(members []Member) *Table {
 	return t
 }
 
-// trivial returns a table with at most one member, the common case.
+// trivial returns the table for the common case of at most one member.
 func trivial(order []int) *Table {
 	t := &Table{}
 	for _, i := range order {

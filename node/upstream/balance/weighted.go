@@ -6,7 +6,8 @@ type Weighted struct {
 	cells []alias
 }
 
-// alias is one of n equal-width cells, each shared by at most two indices.
+// alias is an entry in an alias method table. Each of the n entries is equally likely and is shared by at most
+// two indices.
 type alias struct {
 	own   uint32 // index's share of the cell, in units of 2^-32; ignored if other == index
 	index uint32

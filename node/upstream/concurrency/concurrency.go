@@ -162,7 +162,8 @@ func (s *Sharer) signal() {
 	}
 }
 
-// Run exchanges reports until ctx is done. It sleeps while no node has a limit.
+// Run exchanges usage reports with other nodes until ctx is done. It sleeps while no node has a cluster-wide
+// limit.
 func (s *Sharer) Run(ctx context.Context) {
 	defer s.calls.Wait()
 	for s.call != nil {
@@ -211,8 +212,8 @@ func (s *Sharer) coordinator() string {
 	return s.self
 }
 
-// coordinate updates the ledger and this node's own shares, and pings the nodes that send no reports, since
-// those nodes may simply have no limits. The caller holds mu.
+// coordinate updates the ledger and this node's own shares. It also pings the nodes that have not reported
+// recently, because a silent node may be healthy and simply have no limits to report. The caller holds mu.
 func (s *Sharer) coordinate(ctx context.Context, now time.Time) {
 	if s.reporting {
 		return // the previous coordinator may still raise this node's shares
@@ -231,7 +232,7 @@ func (s *Sharer) coordinate(ctx context.Context, now time.Time) {
 	}
 }
 
-// report samples all limits. The caller holds mu.
+// report samples the usage of all concurrency limits and returns it as a SlotReport. The caller holds mu.
 func (s *Sharer) report() *peerv1.SlotReport {
 	s.sequence++
 	m := &peerv1.SlotReport{Process: s.process, Sequence: s.sequence}
@@ -246,7 +247,7 @@ func (s *Sharer) report() *peerv1.SlotReport {
 	return m
 }
 
-// accept applies the shares that were granted for m. The caller holds mu.
+// accept applies the shares granted in response to the report m. The caller holds mu.
 func (s *Sharer) accept(m *peerv1.SlotReport, shares []uint32) {
 	if len(shares) != len(m.GetLimits()) {
 		return

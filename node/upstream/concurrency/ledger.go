@@ -35,7 +35,7 @@ type process struct {
 	id   uint64
 }
 
-// report is a process's latest report.
+// report is the latest slot usage report from one node process.
 type report struct {
 	sequence uint64
 	at       time.Time

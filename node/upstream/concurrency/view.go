@@ -15,7 +15,7 @@ type Members struct {
 	Complete bool
 }
 
-// view is the node's current Members.
+// view is this node's current view of the cluster membership; see Members.
 type view struct {
 	live     []string             // sorted, including this node
 	failed   map[string]time.Time // when each node was first listed

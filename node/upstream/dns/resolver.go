@@ -87,7 +87,8 @@ func (s System) LookupHost(ctx context.Context, host string) ([]netip.Addr, time
 // maxTargetLookups limits the concurrent lookups of one SRV name's targets.
 const maxTargetLookups = 8
 
-// LookupSRV queries over TCP, because Consul truncates UDP responses without setting the TC bit.
+// LookupSRV resolves the SRV records of name and their targets, and also returns the TTL. It queries over TCP,
+// because Consul truncates UDP responses without setting the TC bit.
 func (s System) LookupSRV(ctx context.Context, name string) ([]Record, time.Duration, error) {
 	var seen responses
 	_, targets, err := s.resolver(&seen, "tcp").LookupSRV(ctx, "", "", name)
@@ -124,8 +125,8 @@ func (s System) LookupSRV(ctx context.Context, name string) ([]Record, time.Dura
 	return found, ttl, nil
 }
 
-// addressesOf returns the addresses of an SRV target, from the response's additional section if possible (RFC 2782).
-// It returns one invalid address if the lookup fails.
+// addressesOf returns the addresses of an SRV target and their TTL, using the response's additional section if
+// possible (RFC 2782). If the lookup fails, the result is a single zero netip.Addr.
 func (s System) addressesOf(ctx context.Context, target string, seen *responses) ([]netip.Addr, time.Duration) {
 	if known := seen.additional(target); len(known) > 0 {
 		return known, 0
@@ -157,7 +158,7 @@ type Error struct {
 	Err  error
 }
 
-// Error omits the name server and query, to keep the message short and stable.
+// Error returns the error message. It omits the name server and query, to keep the message short and stable.
 func (e *Error) Error() string { return fmt.Sprintf("cannot resolve %s: %s", e.Host, e.cause()) }
 
 func (e *Error) cause() string {

@@ -20,8 +20,8 @@ const (
 	// MaxLookups is the capacity of Options.Slots. Each lookup needs two sockets, and a generation may add a thousand
 	// names.
 	MaxLookups = 64
-	// firstBackoff is the maximum delay after the first failed lookup. It doubles with each failure, up to the
-	// last lookup interval.
+	// firstBackoff is the maximum delay after the first failed lookup. The delay doubles with each failure, up
+	// to the regular lookup interval.
 	firstBackoff = time.Second
 	// lookupTimeout allows for one retransmission, which the resolver sends after five seconds.
 	lookupTimeout = 10 * time.Second
@@ -44,11 +44,11 @@ const (
 // Options are shared by the watchers of a node. Only Lenient is optional.
 type Options struct {
 	Resolver Resolver
-	// Lenient is the fallback if Resolver keeps failing.
+	// Lenient is the fallback resolver, used if Resolver fails repeatedly.
 	Lenient Resolver
 	// Slots is a semaphore for lookups.
 	Slots chan struct{}
-	// Random returns a number in [0, n). It is called concurrently.
+	// Random returns a random number in [0, n). It must be safe for concurrent use.
 	Random func(n int64) int64
 	// Dial opens the connections that test whether an address family is reachable.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -139,7 +139,7 @@ func (w *Watcher) Refresh() {
 
 var errStopped = errors.New("backend was released before its name was resolved")
 
-// Await returns at least one record or an *Error. It blocks only for the first lookup.
+// Await returns at least one record or an *Error. It blocks only until the first lookup completes.
 func (w *Watcher) Await(ctx context.Context) ([]Record, error) {
 	if w.current.Load() == nil {
 		select {
@@ -218,7 +218,8 @@ func (w *Watcher) restoreIfSlow() (stop func()) {
 	}
 }
 
-// lookup returns at least one record or an error. With an error, it may return the addresses of one family.
+// lookup returns at least one record or an error. Along with an error, it may return partial results from one
+// address family.
 func (w *Watcher) lookup(ctx context.Context) ([]Record, error) {
 	select {
 	case w.options.Slots <- struct{}{}:

@@ -170,7 +170,8 @@ func (p *Prober) merge(votes []vote.Vote, now time.Time) (refused int) {
 	return refused
 }
 
-// addVotes adds votes, local or remote, to the table and wakes the affected watches. The caller holds mu.
+// addVotes adds local or remote votes to the table, wakes the affected watches, and returns the number of votes
+// that the table rejected. The caller holds mu.
 func (p *Prober) addVotes(votes []vote.Vote, now time.Time) (refused int) {
 	changed, refused := p.table.Merge(votes, now)
 	for _, key := range changed {
@@ -391,7 +392,7 @@ func (p *Prober) distrusts(now time.Time) bool {
 	return len(addresses) >= 2 && alive > reported/2
 }
 
-// roleOf returns this node's role for w. The caller holds mu.
+// roleOf returns this node's role in health checking w's backend. The caller holds mu.
 func (p *Prober) roleOf(w *watch, s *probeState) role {
 	switch {
 	case s.onDuty && p.votersOn(w) < vote.Probers:

@@ -45,8 +45,8 @@ func newGRPCProbe(b *upstream.Backend, c *resourcev1.HealthCheck) *grpcProbe {
 	return &grpcProbe{backend: b, service: strings.TrimPrefix(c.GetPath(), "/")}
 }
 
-// probe calls the health service once. It retries on a new connection if a reused one was closed, which
-// servers may do when idle.
+// probe calls the gRPC health service once. If a reused connection has been closed, as servers may do with idle
+// connections, it retries on a new connection.
 func (g *grpcProbe) probe(ctx context.Context) error {
 	if time.Since(g.opened) >= maxConnAge {
 		g.close()

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/vote"
 )
 
-// Source is the basis of a verdict.
+// Source identifies how a health verdict was determined.
 type Source uint8
 
 const (
@@ -157,7 +157,7 @@ func (s *probeState) updateDuty(in inputs) (probing bool, until time.Time) {
 	return true, time.Time{}
 }
 
-// decide updates the verdict.
+// decide updates the backend's health verdict.
 func (s *probeState) decide(in inputs) {
 	before := s.verdict.State
 	switch {

@@ -27,7 +27,7 @@ const (
 	gossipBudget    = 2 << 10
 )
 
-// message is an encoded message with its votes.
+// message is an encoded vote message together with the votes that it contains.
 type message struct {
 	votes []vote.Vote
 	bytes []byte
@@ -145,7 +145,7 @@ func (p *Prober) encodePending(now time.Time) []message {
 	return messages
 }
 
-// appendRepeats appends up to limit votes that are due for repetition, oldest first. The caller holds mu.
+// appendRepeats appends up to limit votes that are due to be republished, oldest first. The caller holds mu.
 func (p *Prober) appendRepeats(votes []vote.Vote, limit int, now time.Time) []vote.Vote {
 	for e, scanned := p.published.Front(), 0; e != nil && limit > 0 && scanned < maxScanned; scanned++ {
 		w := e.Value.(*watch)

@@ -34,7 +34,7 @@ func (t *task) wakeUp() {
 	t.woken = true
 }
 
-// stop cancels future calls and waits for the current one.
+// stop cancels future runs of the task and waits for any run in progress to finish.
 func (t *task) stop() {
 	t.mu.Lock()
 	t.stopped = true

@@ -112,8 +112,8 @@ const (
 	// firstRecheck is the delay before reprobing a backend that has just become unhealthy, or that is unhealthy
 	// but has just passed a probe. The delay doubles up to the health check interval.
 	firstRecheck = 500 * time.Millisecond
-	// recheckSpacing limits rechecks to 100 per second per node: the delay grows with the number of failing
-	// backends.
+	// recheckSpacing, multiplied by the number of failing backends, is the minimum delay before an unhealthy
+	// backend is reprobed early. This limits rechecks to 100 per second per node.
 	recheckSpacing = 10 * time.Millisecond
 )
 
@@ -169,8 +169,8 @@ func (t *watchLoop) due(now time.Time) bool {
 	return !t.nextProbe.IsZero() && !now.Before(t.nextProbe) || !t.nextConnect.IsZero() && !now.Before(t.nextConnect)
 }
 
-// probe runs one probe and returns false if the watch was canceled. Only regular probes count toward the
-// thresholds, which assume results one interval apart.
+// probe runs one health check probe and returns false if the watch was canceled. Only periodic probes count
+// toward the health thresholds, which assume that results are one interval apart.
 func (t *watchLoop) probe(ctx context.Context, p *Prober) bool {
 	begin := time.Now()
 	regular := !t.nextProbe.IsZero() && !begin.Before(t.nextProbe)
@@ -213,8 +213,8 @@ func (t *watchLoop) usedUnhealthy() bool {
 	return t.state.verdict.State == upstream.Unhealthy && t.backend.FailsOpen()
 }
 
-// logLocalFailure logs that this machine cannot run probes. The last results remain in effect but are not
-// republished, so other nodes soon take over.
+// logLocalFailure logs that this machine cannot run health probes. The last results remain in effect but are not
+// republished, so other nodes soon take over the probing.
 func (p *Prober) logLocalFailure(reason string, now time.Time) {
 	p.mu.Lock()
 	quiet := now.Sub(p.localFailureLogged) < logInterval
@@ -290,8 +290,8 @@ func (t *watchLoop) startOrStop(p *Prober, probing bool, now time.Time) {
 	}
 }
 
-// scheduleConnect starts or stops connect probes according to failure. It returns when to reevaluate, or zero
-// to wait for a change.
+// scheduleConnect starts or stops connect probes according to failure. It returns the time of the next
+// evaluation, or the zero Time to wait for a state change.
 func (t *watchLoop) scheduleConnect(failure connectFailure, now time.Time) (again time.Time) {
 	switch {
 	case failure.reason == "":

@@ -84,7 +84,8 @@ type Detector struct {
 
 // Totals holds counts since New.
 type Totals struct {
-	// Own and Remote count ejections caused by local requests and by other nodes.
+	// Own counts ejections triggered by this node's requests, and Remote counts ejections triggered by other
+	// nodes.
 	Own, Remote uint64
 	// Capped counts ejections prevented by MaxEjectionPercent.
 	Capped uint64
@@ -209,8 +210,8 @@ func (d *Detector) end(r *Record, now time.Time) {
 	d.ejected--
 }
 
-// ObserveRemote records the number of remote ejections for the backend and their expiry. It reports whether
-// they caused a local ejection.
+// ObserveRemote records how many other nodes have ejected the backend, and when those ejections expire. It
+// reports whether this node ejected the backend as a result.
 func (d *Detector) ObserveRemote(r *Record, nodes int, until, now time.Time) (ejected bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -260,7 +261,7 @@ func (d *Detector) Ejection(r *Record) (e Ejection, ok bool) {
 	return r.ejection, !r.ejection.Until.IsZero()
 }
 
-// Totals returns a consistent snapshot.
+// Totals returns a consistent snapshot of the detector's counters.
 func (d *Detector) Totals() Totals {
 	d.mu.Lock()
 	defer d.mu.Unlock()

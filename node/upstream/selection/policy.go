@@ -55,7 +55,8 @@ func (p *Policy) Bounded() bool {
 	return false
 }
 
-// PoolOf returns the route's pool that contains b and accepts its sticky clients, or nil.
+// PoolOf returns the route's pool that contains b and in which b accepts sticky sessions, or nil if there is no
+// such pool.
 func (p *Policy) PoolOf(b *upstream.Backend) *upstream.Pool {
 	for _, pool := range p.EachPool {
 		if slices.ContainsFunc(pool.Members(), func(m upstream.Member) bool { return m.Backend == b.Configured() }) &&

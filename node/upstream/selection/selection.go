@@ -296,7 +296,7 @@ func (s *Selection) chooseFrom(p *upstream.Pool, hash uint64, excluded []*upstre
 	return s.next.Backend()
 }
 
-// admit acquires a permit for b, a member of p. It reports false if b is full.
+// admit acquires a circuit breaker permit for b, a member of p. It reports false if b is at capacity.
 func (s *Selection) admit(p *upstream.Pool, b *upstream.Backend) bool {
 	if !p.HasCircuitBreaker() {
 		return true

@@ -46,7 +46,8 @@ func (s *split) inherit(before *split) {
 	}
 }
 
-// EachPool yields the route's pools with their 1-based part numbers, or 0 without a split.
+// EachPool yields each of the route's pools with the 1-based index of its traffic split entry. The index is 0 if
+// the route has no split.
 func (p *Policy) EachPool(yield func(part int, pool *upstream.Pool) bool) {
 	if p.split == nil {
 		yield(0, p.pool)
@@ -85,8 +86,8 @@ const (
 	// golden is 2^64 divided by the golden ratio. Its multiples are evenly spread modulo 2^64, so a part with
 	// 5% of the weight gets about every twentieth request.
 	golden = 0x9E3779B97F4A7C15
-	// partRehash is the Rehash argument used to select a split part. Pools rehash with small numbers, so a large
-	// value keeps the choice of part independent of the choice of backend.
+	// partRehash is the Rehash argument used to select a split entry. Pools rehash with small numbers, so a
+	// large value keeps the choice of split entry independent of the choice of backend.
 	partRehash = 1 << 20
 )
 
@@ -98,9 +99,9 @@ func (p *Policy) point(hash, number uint64) uint64 {
 	return number * golden
 }
 
-// partAt returns the part at point, or nil if all weights are 0. If that part has no healthy backend, its
-// requests are redistributed without moving other parts' clients. Unhealthy backends are used only if no part
-// has a healthy one.
+// partAt returns the split entry that the hash value point selects, or nil if all weights are 0. If that entry
+// has no healthy backend, its requests are redistributed without moving the clients of other entries. Unhealthy
+// backends are used only if no entry has a healthy backend.
 func (s *split) partAt(point uint64) *part {
 	p := s.at(point, nil)
 	if p == nil || p.pool.HasHealthy() {

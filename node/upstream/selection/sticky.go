@@ -121,7 +121,7 @@ type token [sha256.Size / 2]byte
 
 var tokenLength = base64.RawURLEncoding.EncodedLen(len(token{}))
 
-// tokens caches the tokens of a route's backends.
+// tokens caches the sticky cookie tokens of a route's backends.
 type tokens struct {
 	keys      *keys // keys used to compute the tokens
 	ofBackend map[*upstream.Backend]token
@@ -136,7 +136,8 @@ type home struct {
 	outdated bool // the cookie uses an old key and must be reissued
 }
 
-// tokensOf returns the tokens for k. They are computed lazily, since many routes get no requests.
+// tokensOf returns the backends' sticky cookie tokens for the keys k. The tokens are computed lazily, since many
+// routes get no requests.
 func (s *sticky) tokensOf(k *keys) *tokens {
 	if t := s.tokens.Load(); t != nil && t.keys == k {
 		return t
@@ -180,7 +181,7 @@ func usesNameToken(b *upstream.Backend) bool {
 	return b.Spec().Port != 0 && len(b.Configured().Endpoints()) <= 1
 }
 
-// find returns the backend or endpoint that a token names.
+// find returns the backend or endpoint that a sticky session token identifies, and whether it was found.
 func (t *tokens) find(value token, scratch *token) (home, bool) {
 	if own, ok := t.homes[value]; ok {
 		if len(own.backend.Endpoints()) == 0 {
@@ -202,7 +203,7 @@ func (t *tokens) find(value token, scratch *token) (home, bool) {
 	return home{}, false
 }
 
-// of returns the token of a backend or endpoint.
+// of returns the sticky cookie token of a backend or endpoint.
 func (t *tokens) of(b *upstream.Backend, scratch *token) token {
 	if b == b.Configured() || usesNameToken(b) {
 		return t.ofBackend[b.Configured()]

@@ -121,7 +121,7 @@ func (t *Table) dropOldest(key Key, votes []Vote) []Vote {
 	return slices.Delete(votes, oldest, oldest+1)
 }
 
-// Sign stores the signed message that carried the votes.
+// Sign attaches the signed message that carried votes to the matching votes in the table.
 func (t *Table) Sign(votes []Vote, signed string) {
 	for _, v := range votes {
 		known := t.votes[v.Key]

@@ -61,7 +61,7 @@ type Vote struct {
 	State    State
 	// Reason is an optional explanation of at most MaxReason bytes.
 	Reason string
-	// Since is when State last changed, on the origin's clock, in whole milliseconds.
+	// Since is the time of the last State change according to the origin's clock, with millisecond precision.
 	Since time.Time
 	// Repeat is the interval at which the origin republishes the vote, in whole milliseconds. It is positive.
 	Repeat time.Duration

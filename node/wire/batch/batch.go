@@ -23,7 +23,8 @@ const (
 	// A batch is submitted as soon as it has MaxWrites writes, which bounds the delay of its first write.
 	MaxWrites = 64
 
-	// A batch pays off if it has at least minWrites writes that arrived at most maxGap apart on average.
+	// Batching is worthwhile if a batch has at least minWrites writes that arrived at most maxGap apart on
+	// average.
 	minWrites = 2
 	maxGap    = 100 * time.Microsecond
 )
@@ -61,9 +62,9 @@ const (
 	awaited
 )
 
-// Start adds a write to a batch, or returns nil if the caller should write directly. fd must stay open and data unchanged
-// until [Batcher.Wait] returns. If the write fails or is incomplete, Start or another goroutine calls short, if non-nil,
-// before Wait returns. short must not block.
+// Start adds a write to a batch, or returns nil if the caller should write directly. fd must stay open, and data
+// must not be modified, until [Batcher.Wait] returns. If the write fails or is incomplete, the callback short,
+// if non-nil, is called before Wait returns, either by Start or by another goroutine. short must not block.
 func (b *Batcher) Start(fd uintptr, data []byte, short func()) *Pending {
 	if b == nil || len(data) == 0 || len(data) > MaxSize {
 		return nil

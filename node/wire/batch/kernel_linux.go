@@ -53,7 +53,8 @@ type ioEvent struct {
 func (k *kernel) init(logger *slog.Logger) bool {
 	k.logger = logger
 	var id uintptr
-	// A context without events is invalid, so this only tests whether the call is available.
+	// io_setup rejects an AIO context with zero events, so this call only tests whether the system call is
+	// available.
 	_, _, errno := syscall.RawSyscall(unix.SYS_IO_SETUP, 0, uintptr(unsafe.Pointer(&id)), 0)
 	switch errno {
 	case unix.EINVAL:
@@ -111,7 +112,7 @@ func (k *kernel) submit(writes []*Write) (n int) {
 	return int(accepted)
 }
 
-// acquire returns an idle or new context, or nil.
+// acquire returns an idle or newly created AIO context, or nil if none is available.
 func (k *kernel) acquire() *aioContext {
 	k.mu.Lock()
 	defer k.mu.Unlock()

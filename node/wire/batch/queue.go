@@ -29,7 +29,8 @@ type group struct {
 	writes  [MaxWrites]*Write
 }
 
-// add adds p to the batch. It reports whether p is the first write, and removes and returns the batch if it is full.
+// add adds p to the current batch. If that fills the batch, add removes it from the queue and returns it as
+// full. first reports whether p is the batch's first write.
 func (q *queue) add(p *Pending) (full *group, first bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -60,8 +61,8 @@ func (q *queue) takeIfLedBy(leader *Pending) *group {
 	return g
 }
 
-// recycle keeps a submitted group for reuse. After freeMisses consecutive batches that did not pay off, each
-// further such batch doubles the number of writes that bypass the queue.
+// recycle keeps a submitted group for reuse. paidOff reports whether batching was worthwhile. Once the miss
+// count exceeds freeMisses, each further miss doubles the number of writes that bypass the queue.
 func (q *queue) recycle(g *group, paidOff bool) {
 	g.n = 0
 	q.mu.Lock()

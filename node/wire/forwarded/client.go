@@ -23,7 +23,7 @@ type Client struct {
 	// Subject is the subject of the verified client certificate, or nil.
 	Subject []byte
 
-	// Read sets the following fields. The slices are valid for the lifetime of the request.
+	// The following fields are set by [Client.Read]. The slices are valid for the lifetime of the request.
 	Trusted   bool       // Peer is a trusted proxy
 	RealIP    netip.Addr // the nearest address that is not a trusted proxy
 	Scheme    []byte     // http or https
@@ -120,7 +120,7 @@ func (c *Client) Append(out []byte, r *http1.Request, stripped []byte) []byte {
 const PrefixField = "x-forwarded-prefix"
 
 // AppendPrefix appends the X-Forwarded-Prefix value: the prefixes removed by trusted proxies, followed by
-// stripped.
+// stripped, the prefix removed by this proxy.
 func (c *Client) AppendPrefix(out []byte, r *http1.Request, stripped []byte) []byte {
 	if c.Trusted && r.Has(http1.XForwardedOther) {
 		for i := r.Find(http1.XForwardedOther, 0); i >= 0; i = r.Find(http1.XForwardedOther, i+1) {
@@ -137,7 +137,7 @@ func (c *Client) AppendPrefix(out []byte, r *http1.Request, stripped []byte) []b
 	return append(out, stripped...)
 }
 
-// value returns the first value of a header, unless it is hop-by-hop.
+// value returns the first value of the header id that is not marked hop-by-hop, or nil.
 func value(r *http1.Request, id http1.ID) []byte {
 	for i := r.Find(id, 0); i >= 0; i = r.Find(id, i+1) {
 		if !r.List()[i].Hop {

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Connect headers, in lower case.
+// Connect protocol header names, in lower case.
 const (
 	fieldVersion = "connect-protocol-version"
 	fieldTimeout = "connect-timeout-ms"

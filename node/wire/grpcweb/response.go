@@ -75,8 +75,8 @@ func (a *response) translate(out, in []byte) ([]byte, error) {
 	return out, nil
 }
 
-// isTranslated reports whether the response is gRPC. Intermediaries may send a gRPC status with a non-200
-// HTTP status or without a Content-Type.
+// isTranslated reports whether the response is a gRPC response and so must be translated. Intermediaries may
+// send a gRPC status with a non-200 HTTP status or without a Content-Type.
 func (a *response) isTranslated() bool {
 	_, typed := isGRPC(a.head.Get(http1.ContentType))
 	if a.isTrailersOnly() {

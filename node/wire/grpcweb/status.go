@@ -33,7 +33,7 @@ var connectCodes = [...]struct {
 	codeInternal: {"internal", 500}, 14: {"unavailable", 503}, 15: {"data_loss", 500}, 16: {"unauthenticated", 401},
 }
 
-// status is the result of a call.
+// status is the gRPC status of a call.
 type status struct {
 	code    int
 	message string // percent-encoded, as gRPC sends it

@@ -59,7 +59,8 @@ func (t *textBody) translate(out, in []byte) ([]byte, error) {
 	return out, nil
 }
 
-// decode decodes all complete groups. Any group may be padded, since clients encode each message separately.
+// decode decodes all complete 4-byte base64 groups in text and appends the result to out. Any group may be
+// padded, since clients encode each message separately.
 func (t *textBody) decode(out, text []byte) ([]byte, error) {
 	if len(t.group) > 0 {
 		n := min(4-len(t.group), len(text))

@@ -143,7 +143,8 @@ func (b *Body) fail(r Reason, n int) error {
 	return r
 }
 
-// take returns the data at the beginning of buf.
+// take consumes and returns the body bytes at the start of buf, up to the end of the current chunk or of the
+// body.
 func (b *Body) take(buf []byte) []byte {
 	if b.framing == UntilClose {
 		return buf
@@ -191,7 +192,7 @@ func (b *Body) beginChunk(size int64, lineSize int) Reason {
 	return none
 }
 
-// maxExcess is the maximum accumulated framing overhead in bytes.
+// maxExcess is the maximum accumulated overhead of chunked framing, in bytes.
 const maxExcess = 16 << 10
 
 // tooMuchOverhead reports whether the chunked framing is much larger than the data. One-byte chunks are
@@ -261,7 +262,8 @@ func (b *Body) rawSize(buf []byte, first bool) (n int, own []byte, r Reason) {
 	return n, own, b.beginChunk(size, n)
 }
 
-// rawLast is rawSize for the last chunk, whose header is n bytes long. It looks ahead to detect trailers.
+// rawLast is like rawSize, but handles the last chunk, whose header is n bytes long. It looks ahead to detect
+// trailers.
 func (b *Body) rawLast(buf []byte, n int, plain, first bool) (_ int, own []byte, r Reason) {
 	rest := buf[n:]
 	if len(rest) == 0 || len(rest) == 1 && rest[0] == '\r' {

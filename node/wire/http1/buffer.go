@@ -166,7 +166,7 @@ func (b *ResponseBuffer) Prepend(head, wire []byte) []byte {
 	return b.buf[begin : b.taken+len(wire)]
 }
 
-// Chunk frames the unframed data that Take last returned as a chunk, in place.
+// Chunk adds chunk framing, in place, around the unframed data that Take last returned.
 func (b *ResponseBuffer) Chunk(data []byte) []byte {
 	begin := PutChunkHeader(b.buf[:b.taken], int64(len(data)))
 	end := b.taken + len(data)

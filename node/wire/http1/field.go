@@ -274,8 +274,8 @@ func lineEnding(buf []byte, i int, bareLF bool, other Reason) (n int, r Reason) 
 	return len("\r\n"), endOfLine(buf, i, other)
 }
 
-// endOfLine checks for a CRLF at buf[i] and returns the Reason none if it is present. If the byte at i is
-// neither CR nor LF, the Reason returned is the argument other.
+// endOfLine checks for a CRLF at buf[i] and returns none, meaning no error, if it is present. If buf[i] is
+// neither CR nor LF, it returns other.
 func endOfLine(buf []byte, i int, other Reason) Reason {
 	switch {
 	case buf[i] == '\n':

@@ -71,7 +71,7 @@ func (h *Head) reset() {
 }
 
 const (
-	// interpreted are the headers that determine the properties of Head.
+	// interpreted is the set of headers that the parser interprets to populate Head.
 	interpreted set = 1<<Connection | 1<<ContentLength | 1<<Expect | 1<<Host | 1<<TE | 1<<TransferEncoding | 1<<Upgrade
 	// alwaysHop are the headers that are hop-by-hop even if Connection does not list them.
 	alwaysHop set = 1<<Connection | 1<<HTTP2Settings | 1<<KeepAlive | 1<<ProxyAuthenticate | 1<<ProxyAuthenticationInfo |

@@ -177,7 +177,8 @@ func (r Reason) String() string {
 // Error implements error. Converting a Reason to an error does not allocate.
 func (r Reason) Error() string { return "http1: " + r.String() }
 
-// Status returns the HTTP status for rejecting a request. A rejected response always results in 502.
+// Status returns the HTTP status code with which to reject a request for this reason. It does not apply to a
+// rejected backend response, which always results in 502.
 func (r Reason) Status() int {
 	if int(r) >= NumReasons {
 		return 400

@@ -181,7 +181,7 @@ func (c *Client) Streams() (open int, idleSince time.Time) {
 	return c.reserved, c.idleSince
 }
 
-// Retire stops the connection from accepting new streams, and closes it after the last one.
+// Retire stops the connection from accepting new streams, and closes it after its last stream ends.
 func (c *Client) Retire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

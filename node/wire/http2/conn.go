@@ -326,7 +326,7 @@ func (c *Conn) readBody(p []byte, wait bool) (int, error) {
 	return copy(p, p[start:end]), nil
 }
 
-// endChunks appends the last chunk and the trailers to out.
+// endChunks appends the last chunk and the trailers to c.out.
 func (c *Conn) endChunks() (err error) {
 	c.out = http1.AppendLastChunk(c.out)
 	if t := c.stream.Trailer(); t != nil {

@@ -218,7 +218,7 @@ const (
 	resetCost, settingsCost = 10, 10
 )
 
-// add counts a frame and returns an error if the limit is exceeded.
+// add adds a frame's cost to the flood count and returns an error if the count exceeds the flood limit.
 func (f *flood) add(cost int) error {
 	if f.count += cost; f.count <= maxFlood {
 		return nil

@@ -287,7 +287,7 @@ func (c *Server) runWaiting() {
 	}
 }
 
-// activate prepares a request for its goroutine.
+// activate counts a stream as active and prepares it for its handler goroutine.
 func (c *Server) activate(s *Stream) {
 	if s.run == nil {
 		s.run = func() { s.conn.server.handle(s) } // created once to avoid an allocation per request

@@ -61,7 +61,8 @@ func (s *Stream) renew(c *endpoint) {
 	}
 }
 
-// maxSpareFields is the number of sections kept for reuse: a head and trailers.
+// maxSpareFields is the number of Fields values that a stream keeps for reuse: one for the headers and one for
+// the trailers.
 const maxSpareFields = 2
 
 func (s *Stream) keepFields(f *Fields) {
@@ -167,7 +168,8 @@ func (s *Stream) Send(data []byte, end bool) error {
 	return nil
 }
 
-// transferred records a non-empty DATA frame. The caller holds mu.
+// transferred records that a non-empty DATA frame was sent or received, which counts as progress on the stream.
+// The caller holds mu.
 func (s *Stream) transferred() {
 	s.conn.flood.earn(1)
 	if s.moved != nil {

@@ -42,7 +42,7 @@ func Readable(fd uintptr) bool {
 	return n > 0 || errno != 0
 }
 
-// syscallError returns nil if errno is 0.
+// syscallError wraps errno in an [os.SyscallError] for the named system call. It returns nil if errno is 0.
 func syscallError(name string, errno syscall.Errno) error {
 	if errno == 0 {
 		return nil

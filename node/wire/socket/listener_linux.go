@@ -79,8 +79,8 @@ func (l *Listener) Accept() (*Conn, error) {
 	}
 }
 
-// tryAccept accepts with a raw system call. After a successful accept it polls first, because accept4
-// allocates a socket and a file even when the queue is empty.
+// tryAccept accepts a connection with a raw system call. If the previous call succeeded, it first polls the
+// socket, because accept4 allocates a socket and a file even when the accept queue is empty.
 func (l *Listener) tryAccept(fd uintptr) (done bool) {
 	if l.accepted && !Readable(fd) {
 		l.accepted = false

@@ -6,8 +6,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// MinLength is the minimum body length in bytes worth splicing. Over loopback, splice saves 20-40% of the CPU
-// time for bodies of 64 KiB or more, and nothing at 32 KiB.
+// MinLength is the minimum body length, in bytes, at which splicing is worthwhile. Over loopback, splice saves
+// 20-40% of the CPU time for bodies of 64 KiB or more, and nothing at 32 KiB.
 const MinLength = 64 << 10
 
 // StartBody is like Start for a body with left bytes remaining, or -1 if it extends to EOF. src or dst is nil

@@ -7,7 +7,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// ReceiveAll calls take for each message until the stream ends.
+// ReceiveAll calls take for each message until the stream ends. err is the error from opening the stream; if it
+// is non-nil, ReceiveAll returns it through [RPCError].
 func ReceiveAll[M any](stream grpc.ServerStreamingClient[M], err error, take func(*M)) error {
 	if err != nil {
 		return RPCError(err)

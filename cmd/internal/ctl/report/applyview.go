@@ -50,7 +50,8 @@ func NewApplyView(f output.Format, out, errors io.Writer, file string, onWaves f
 	return v
 }
 
-// SetSource shows the config's load warnings and attributes later problems to its files.
+// SetSource shows the warnings from loading the config, and attributes later problems to the config's source
+// files.
 func (v *ApplyView) SetSource(c *source.Config) {
 	v.source = c
 	v.addProblems(LocalProblems(c.Problems...))

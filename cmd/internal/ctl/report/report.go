@@ -50,7 +50,8 @@ func LocalProblems(found ...source.Problem) []Problem {
 	return out
 }
 
-// problemsOf converts the problems reported by a control node. from is nil for a stored config.
+// problemsOf converts the problems reported by a control node. from is the local config in which to locate them,
+// or nil for a stored config.
 func problemsOf(from *source.Config, ms ...*operatorv1.Problem) []Problem {
 	out := make([]Problem, 0, len(ms))
 	for _, m := range ms {

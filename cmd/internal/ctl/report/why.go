@@ -192,7 +192,7 @@ func decision(b whyBackend) string {
 	return "not yet"
 }
 
-// FailedRequest is the JSON output of why for a request.
+// FailedRequest is the JSON output of the why command for a request.
 type FailedRequest struct {
 	RequestID string          `json:"request_id"`
 	Node      string          `json:"node"`

@@ -37,7 +37,7 @@ type Queue struct {
 	drained chan struct{}      // closed when the writer goroutine exits; nil if it is not running
 	stalled bool               // a Write timed out; later calls do not wait until the queue drains
 	report  func(lines uint64) // nil if unset
-	// reported counts the dropped lines already passed to report.
+	// reported is the number of dropped lines that have already been passed to the report callback.
 	reported uint64
 }
 

@@ -11,9 +11,10 @@ import (
 	"strings"
 )
 
-// SetRuntimeLimit sets the runtime's soft memory limit from the cgroup of the container or systemd unit,
-// unless GOMEMLIMIT is set. Go honors only the cgroup's CPU limit, and would grow the heap until the process
-// is OOM-killed. A tenth is reserved for memory that Go does not track, such as socket buffers.
+// SetRuntimeLimit sets the runtime's soft memory limit from the cgroup of the container or systemd unit, unless
+// GOMEMLIMIT is set. Go honors only the cgroup's CPU limit, and would grow the heap until the process is
+// OOM-killed. A tenth of the cgroup's memory limit is reserved for memory that Go does not track, such as socket
+// buffers.
 func SetRuntimeLimit(system fs.FS) {
 	if os.Getenv("GOMEMLIMIT") != "" {
 		return

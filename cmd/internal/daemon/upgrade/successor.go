@@ -193,7 +193,7 @@ func (u *Upgrader) Wait() {
 	}
 }
 
-// retire serves this process's remaining connections after it has been replaced. The tunnels are closed if
+// retire serves this process's remaining connections after a new process has replaced it. Tunnels are closed if
 // either this process or the node's current process is stopped.
 func (u *Upgrader) retire() {
 	p := u.process

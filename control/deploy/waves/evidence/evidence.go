@@ -75,7 +75,7 @@ const (
 
 	measures = iota // number of metrics that are measured as a share of a route's requests
 
-	// Lost requests no longer reach their route and get a 4xx status elsewhere.
+	// Lost requests no longer match their original route and receive a 4xx response instead.
 	Lost Metric = iota - 1
 )
 

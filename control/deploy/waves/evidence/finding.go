@@ -98,7 +98,7 @@ func nameOf(route string) string {
 	return "route " + route
 }
 
-// message formats a result's figures as a message.
+// message returns a description of r that compares the rates on the updated nodes and the other nodes.
 func (s *suspicion) message(r *Result) string {
 	what := map[Metric]string{Errors: "failed", ClientErrors: "got a 4xx status", Slow: "were slow"}[r.Metric]
 	if r.Metric == Errors && s.updated.noResponse > s.updated.bad[Errors]/2 {

@@ -5,7 +5,8 @@ import (
 )
 
 const (
-	// falseAlarm is the probability that a harmless revision is judged worse, across all routes and samples.
+	// falseAlarm is the false positive rate: the probability that a harmless revision is judged a regression,
+	// across all routes and samples.
 	falseAlarm = 0.001
 	// relevantShare is the minimum share of total traffic at which a wave waits until a route has been compared.
 	// Routes with less traffic can still trigger a rollback.
@@ -24,8 +25,8 @@ const (
 	// persistent is the number of observations after which a steady error rate is attributed to the revision
 	// even without a drop in successful requests, since growing traffic can hide the drop.
 	persistent = 30
-	// smallCluster is the node count up to which a cluster needs stronger evidence for a regression that has not
-	// persisted since the update.
+	// smallCluster is the maximum number of nodes in a small cluster. In a small cluster, a regression needs
+	// stronger evidence unless it has persisted since the update.
 	smallCluster = 4
 )
 
@@ -140,9 +141,9 @@ func (c *Comparison) mostAreSlow() bool {
 	return all > 2 && 2*slow > all
 }
 
-// harmed reports whether metric m is substantially worse on the updated nodes and whether failures have replaced
+// harmed reports whether metric m is substantially worse on the updated nodes and failures have replaced
 // successful requests. A single misbehaving client also raises the failure rate, but does not reduce the number
-// of successes. A low error rate counts without the second condition, because the drop in successes would be
+// of successes. The second condition is waived for a low error rate, because the drop in successes would be
 // indistinguishable from a dip in traffic.
 func (r *route) harmed(m Metric) bool {
 	share, reference := r.updated.rate(m), r.reference(m)

@@ -23,12 +23,13 @@ const (
 // other nodes' results.
 var tolerated = [measures]float64{Errors: 0.01, ClientErrors: 0.05, Slow: 0.05}
 
-// slack is the factor applied to the expected share before the test bets against it. It is lower for slow
-// requests, whose share is well estimated because every route has some, than for errors, which are rare and
-// bursty.
+// slack is the factor by which the expected fraction of failed or slow requests is multiplied for the sequential
+// test. It is lower for slow requests than for errors: every route has some slow requests, so their fraction is
+// well estimated, whereas errors are rare and bursty.
 var slack = [measures]float64{Errors: margin, ClientErrors: margin, Slow: 1.2}
 
-// route holds the evidence for one route.
+// route holds the request statistics and sequential tests that compare the updated nodes with the other nodes on
+// one route.
 type route struct {
 	slow int // index of the first slow latency bucket
 	// pending is the observation being accumulated.
@@ -42,11 +43,11 @@ type route struct {
 	start    earlyCounts
 	timeline timeline
 
-	// power is the logarithm of the gain that the sequential test would have made if half of the updated nodes'
-	// requests had failed.
+	// power is the logarithm of the factor by which the sequential test's capital would have grown if half of
+	// the updated nodes' requests had failed.
 	power float64
-	// observations is the number of observations with requests on updated nodes. recent counts only those in
-	// the current wave.
+	// observations is the number of observations in which the updated nodes received requests. recent is the
+	// number of such observations in the current wave.
 	observations, recent int
 }
 
@@ -147,8 +148,8 @@ func (p *observation) acceptable(m Metric, average *tally, trend float64) float6
 		}
 		return min(max(unknownShare, margin*usual), 1)
 	}
-	// Failures that also occur on the other nodes are not caused by the revision. Add one to the count, since a
-	// small sample may miss them.
+	// Failures that also occur on the other nodes are not caused by the revision. Add 1 to their failure count,
+	// since a small sample may contain no failures.
 	now := (p.others.bad[m] + 1) / (p.others.requests + 1)
 	now *= min(max((usual+tolerated[m])/(average.rate(m)+tolerated[m]), 1), maxHandicap)
 	return min(slack[m]*max(tolerated[m], usual*trend, now), 1)

@@ -17,16 +17,17 @@ type sequentialTest struct {
 var stakes = [...]float64{0.1, 0.4, 0.9}
 
 const (
-	// maxGain caps the gain from one observation, so that a few seconds of traffic cannot decide a verdict.
+	// maxGain caps the factor by which one observation can multiply the sequential test's capital, so that a few
+	// seconds of traffic cannot decide a verdict.
 	maxGain = 16
-	// maxCapital prevents an overflow.
+	// maxCapital caps the sequential test's capital to prevent floating-point overflow.
 	maxCapital = 1e100
 )
 
 func newSequentialTest() sequentialTest { return sequentialTest{reserve: 1} }
 
-// deposit adds half of the reserve to the capital, so that losses in one wave do not delay the verdict in the
-// next.
+// deposit moves half of the sequential test's reserve into its capital, so that capital lost in one wave does
+// not delay the verdict in the next wave.
 func (w *sequentialTest) deposit() {
 	w.reserve /= 2
 	for i := range w.capital {
@@ -34,7 +35,8 @@ func (w *sequentialTest) deposit() {
 	}
 }
 
-// observe bets that the observed share, between 0 and 1, is larger than expected.
+// observe updates the sequential test with an observed share, between 0 and 1. The test's capital grows if share
+// exceeds expected and shrinks if share is lower.
 func (w *sequentialTest) observe(share, expected float64) {
 	for i, stake := range stakes {
 		w.capital[i] = min(w.capital[i]*gain(stake, share, expected), maxCapital)

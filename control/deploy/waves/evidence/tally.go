@@ -15,7 +15,7 @@ func (t *tally) add(more tally) {
 	}
 }
 
-// addScaled adds more to t, multiplied by the given factor.
+// addScaled multiplies the counts in more by the given factor and adds them to t.
 func (t *tally) addScaled(more *tally, by float64) {
 	t.requests += by * more.requests
 	t.noResponse += by * more.noResponse
