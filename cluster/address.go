@@ -60,7 +60,8 @@ func unspecified(host string) bool {
 	return host == "" || err == nil && addr.IsUnspecified()
 }
 
-// resolveBind resolves Options.Bind. Given a host name, memberlist would listen on all addresses.
+// resolveBind resolves Options.Bind to an IP address and port. This is necessary because memberlist listens on
+// all addresses if it is given a host name.
 func resolveBind(o Options) (netip.AddrPort, error) {
 	if o.Transport != nil {
 		return netip.AddrPort{}, nil

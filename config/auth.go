@@ -289,7 +289,7 @@ func (r authDecoder) identityFields(v value) (names []string) {
 func (r authDecoder) rejectSameField(v value, name string, others []string) {
 	i := slices.IndexFunc(others, func(other string) bool { return foldHeaderName(other) == foldHeaderName(name) })
 	if i >= 0 {
-		r.Refusef(v, "%s and %s are the same header for CGI and WSGI applications: keep only one", others[i], name)
+		r.Refusef(v, "%s and %s map to the same CGI and WSGI variable: keep only one", others[i], name)
 	}
 }
 

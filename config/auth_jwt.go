@@ -86,7 +86,7 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 			discoveryPath)
 	}
 	if out.Audience == "" && !slices.ContainsFunc(s.claims, identifiesClient) {
-		r.Warnf(v, "accepts the issuer's tokens for any application: set audience, or require client_id in claims")
+		r.Warnf(v, "accepts tokens issued for any application: set audience, or require client_id in claims")
 	}
 	return out, true
 }

@@ -73,14 +73,14 @@ func TestUnusableAuth(t *testing.T) {
 		"{forward: {url: 127.0.0.1:4180}}": at +
 			`.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: expected a URL such as http://127.0.0.1:4180/`,
 		"{forward: {url: 'http://a/', response_headers: [X-User, X-User, x_user]}}": at +
-			".forward.response_headers[2]: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
+			".forward.response_headers[2]: X-User and x_user map to the same CGI and WSGI variable: keep only one",
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {X-User: sub, x_user: email}}}": at +
-			".jwt.claim_headers.x_user: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
+			".jwt.claim_headers.x_user: X-User and x_user map to the same CGI and WSGI variable: keep only one",
 		"{forward: {url: 'http://a/', response_headers: [Host]}}": at +
 			".forward.response_headers[0]: Host is set by the proxy: use a different name",
 		"{jwt: {audience: a}}": at + ".jwt: requires exactly one key source: set discovery_url, jwks_url or jwks_file",
 		"{jwt: {jwks_url: 'https://id/'}}": at +
-			".jwt: warning: accepts the issuer's tokens for any application: set audience, or require client_id in claims",
+			".jwt: warning: accepts tokens issued for any application: set audience, or require client_id in claims",
 		"{jwt: {audience: a, jwks_file: ./keys}}": at +
 			`.jwt.jwks_file: "./keys" is not a key set: expected JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}": at +

@@ -113,7 +113,7 @@ func TestCertificatesThatClientsReject(t *testing.T) {
 		`"./ssl/cert.pem" has no intermediate certificate: many clients will reject it; ` +
 			`use the file with the full chain, often called fullchain.pem`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names, IssuingCertificateURL: []string{"http://ca.example/ca.der"}}},
-		`"./ssl/cert.pem" lacks the issuer of its first certificate: many clients will reject it; use the chain that the CA provided`: {
+		`"./ssl/cert.pem" lacks the issuer of the leaf certificate: many clients will reject it; use the chain that the CA provided`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names}, more: inPEM(other.certificate)},
 		`the certificate in "./ssl/cert.pem" requires a stapled OCSP response (must-staple), which nodes do not send: ` +
 			`some clients will reject it; reissue it without that extension`: {

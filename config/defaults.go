@@ -76,7 +76,7 @@ func (g *routeGroup) inherit(r *reader, defaults *entry) {
 	}
 	if toBackend && g.preserveHost.Value && setsHost(g.requestHeaders.Value) {
 		r.Errorf(g.preserveHost.At, "cannot be combined with Host in server.defaults.request_headers: "+
-			"set request_headers here too, or remove this key")
+			"also set request_headers in this route, or remove this key")
 	}
 	if isRegex && (fromDefaults(g.requestHeaders.At) || fromDefaults(g.responseHeaders.At) || fromDefaults(g.rewrite.At)) {
 		g.checkInherited(r, defaults.templates)

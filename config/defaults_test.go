@@ -86,10 +86,10 @@ func TestProblemsInDefaultsAreReportedOnce(t *testing.T) {
 			"2: server.defaults.preserve_host: cannot be combined with Host in request_headers: remove one of them"},
 		{document("request_headers: {set: {Host: a}}", "{path: /a}", "{path: /b, preserve_host: true}"),
 			"5: server.reverse_proxy[1].preserve_host: cannot be combined with Host in server.defaults.request_headers: " +
-				"set request_headers here too, or remove this key"},
+				"also set request_headers in this route, or remove this key"},
 		{document("request_headers: {set: {A: '{host}'}}", "{path: /a}", "{path: '^/(?P<host>.)', match: regex}"),
 			`5: server.reverse_proxy[1].path: "{host}", which server.defaults uses on line 2: ` +
-				`{host} is both a variable and a regex group: rename the group`},
+				`{host} is both a variable and a capture group: rename the group`},
 		{document("sticky: {}", "{path: /a, host: a}", "{path: /b, host: b}", "{path: /c, host: c}"),
 			"2: server.defaults.sticky: warning: the routes on line 4 and line 5 share a cookie but have different backends, " +
 				"so clients that use both would lose affinity: set sticky with a different cookie in one of them"},

@@ -111,7 +111,7 @@ func (r dnsDecoder) dnsNames(v value) ([]string, bool) {
 	slices.Sort(names)
 	names = slices.Compact(names)
 	if len(names) > maxDNSNames {
-		r.Errorf(v, "too many names (limit %d): keep one, and use CNAME records for the others", maxDNSNames)
+		r.Errorf(v, "too many names (limit %d): keep one name, and use CNAME records for the others", maxDNSNames)
 		return nil, false
 	}
 	return names, ok
@@ -184,7 +184,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	r.compareWithKey(&s.key, key.Name, s.secretFile.Value)
 	r.compareWithKey(&s.algorithm, key.Algorithm, s.secretFile.Value)
 	if out.Key = cmp.Or(out.Key, key.Name); out.Key == "" {
-		r.Errorf(v, "missing TSIG key name: set key to the name as configured on the server")
+		r.Errorf(v, "missing TSIG key name: set key to the key name configured on the DNS server")
 	}
 	out.Algorithm = cmp.Or(key.Algorithm, out.Algorithm)
 	out.SecretSha256 = r.keepControlSecret(data)

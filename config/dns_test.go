@@ -119,7 +119,7 @@ func TestDNSProblems(t *testing.T) {
 			`"a:b" is not a valid server address: expected HOST or HOST:PORT`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com}}": "missing secret_file: set it to the TSIG key file",
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: secret}}": "" +
-			"missing TSIG key name: set key to the name as configured on the server",
+			"missing TSIG key name: set key to the key name configured on the DNS server",
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}": "" +
 			`"text" is not a TSIG key: expected a base64 secret or the output of tsig-keygen`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, key: other}}": "" +

@@ -17,7 +17,8 @@ import (
 type regexPrefix struct {
 	// literal is the prefix of every matching path. It is at least "/".
 	literal string
-	// covered is a prefix such that every path starting with it matches. It is empty if none is known.
+	// covered is a prefix such that the regex matches every path that starts with it. It is empty if no such
+	// prefix is known.
 	covered string
 	// segment reports whether literal always ends at a segment boundary.
 	segment bool

@@ -58,7 +58,7 @@ func TestUnusedKeysOfLocations(t *testing.T) {
 		t.Fatal(err)
 	}
 	const location = "extensions[0].config.regex_locations."
-	const unserved = ": warning: has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches"
+	const unserved = ": warning: has neither proxy_pass nor return: requests get a 404 unless a server.reverse_proxy route matches"
 	wantProblems(t, string(document), nil,
 		"1: version: warning: the version is ignored",
 		"6: server.proxy_timeout: warning: unsupported setting: set timeout in a location, or timeouts in a route",
@@ -198,7 +198,7 @@ func TestLocationProblems(t *testing.T) {
 		`"/a": {proxy_pass: "http://b/c/../d"}`: `"/a".proxy_pass: "/c/../d{rest}": ` +
 			`is not a normalized path: remove . and .. segments and percent-encode special characters`,
 		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`: `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": ` +
-			`{path} is both a variable and a regex group: rename the group`,
+			`{path} is both a variable and a capture group: rename the group`,
 		`"/a": {return: OK}`:    `"/a".return: "OK" does not begin with a status from 200 to 599: expected a value such as "200 OK"`,
 		`"/a": {return: 700 x}`: `"/a".return: "700 x" does not begin with a status from 200 to 599: expected a value such as "200 OK"`,
 		`"/a": {return: 301 Moved Permanently}`: `"/a".return: ` +
@@ -227,7 +227,7 @@ func TestLocationProblems(t *testing.T) {
 func TestLocationForFilesResponds404(t *testing.T) {
 	wantProblems(t, routing(`"/a": {}`+"\n"+`"/b": {return: 200 ok}`), nil,
 		`5: extensions[0].config.regex_locations."/a": warning: has neither proxy_pass nor return: `+
-			`its requests get 404 unless a route of server.reverse_proxy matches`)
+			`requests get a 404 unless a server.reverse_proxy route matches`)
 }
 
 // These look like Python's syntax but are valid in RE2.

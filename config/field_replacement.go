@@ -29,7 +29,8 @@ var replacementSection = section[headerDecoder, replacementSettings]{
 	},
 }
 
-// replacements reads the replace section of request_headers or response_headers, sorted by header name.
+// replacements reads the replace section of request_headers or response_headers, and returns its entries sorted
+// by header name.
 func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldReplacement {
 	if syntax.IsNull(v.Node) {
 		return nil

@@ -230,7 +230,8 @@ func (r *fileReader) addFiles(out *model.Resources) {
 	}
 }
 
-// addFile stores the content of a file resource and returns its name.
+// addFile stores content as a file resource and returns the resource name, which is the hex-encoded SHA-256 hash
+// of content.
 func (r *fileReader) addFile(content []byte) string {
 	sum := sha256.Sum256(content)
 	name := hex.EncodeToString(sum[:])

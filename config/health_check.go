@@ -149,7 +149,7 @@ func (r healthCheckDecoder) grpcService(at place, path string) {
 	if service, _, method := strings.Cut(name, "/"); method && service != "" {
 		r.Errorf(at, `%s must contain only a service name: use "/%s"`, quote(path), service)
 	} else if strings.ContainsAny(name, "/?%") {
-		r.Errorf(at, `%s is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`, quote(path))
+		r.Errorf(at, `%s is not a gRPC service name: expected "/" followed by the name, such as "/shop.Cart"`, quote(path))
 	}
 }
 

@@ -95,9 +95,9 @@ func TestHealthCheckProblems(t *testing.T) {
 			"http, but the type is websocket: set type: http, or remove this key",
 		"{type: grpc, path: shop.Cart}":        `path: "shop.Cart" does not begin with "/": expected a path such as "/healthz"`,
 		"{type: grpc, path: /shop.Cart/Check}": `path: "/shop.Cart/Check" must contain only a service name: use "/shop.Cart"`,
-		"{type: grpc, path: //}":               `path: "//" is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`,
-		`{type: grpc, path: "/a?b"}`:           `path: "/a?b" is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`,
-		"{type: grpc, path: /a%20b}":           `path: "/a%20b" is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`,
+		"{type: grpc, path: //}":               `path: "//" is not a gRPC service name: expected "/" followed by the name, such as "/shop.Cart"`,
+		`{type: grpc, path: "/a?b"}`:           `path: "/a?b" is not a gRPC service name: expected "/" followed by the name, such as "/shop.Cart"`,
+		"{type: grpc, path: /a%20b}":           `path: "/a%20b" is not a gRPC service name: expected "/" followed by the name, such as "/shop.Cart"`,
 		"{type: websocket, path: /100%}":       `path: "/100%" has an invalid percent-encoding: use %25 for a percent sign`,
 		"{type: none, expected_status: 200}": "expected_status: applies only to type: http, but the type is none: " +
 			"set type: http, or remove this key",

@@ -11,7 +11,7 @@ import (
 // This file is the parser's interface for package source, which joins several files before they are parsed.
 
 // Tree returns the top-level mapping of one file of a config, or its syntax errors. The aliases in the tree are
-// safe to follow. Like [Parse], it never quotes a file that does not resemble a config.
+// safe to follow. As with [Parse], the errors never quote a file that does not resemble a config.
 func Tree(document []byte) (*yaml.Node, Problems) {
 	root, problems := syntax.ParseText(document)
 	if problems != nil {

@@ -51,7 +51,7 @@ func (l *location) entry(r *reader) *entry {
 		l.applyRoot(r, e)
 	default:
 		// Without a 404 route, this location's requests would fall through to another location.
-		r.Warnf(l.At, "has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches")
+		r.Warnf(l.At, "has neither proxy_pass nor return: requests get a 404 unless a server.reverse_proxy route matches")
 		e.respond = syntax.OptionAt(&resourcev1.Respond{Status: 404}, l.At)
 		e.isUnserved = true
 		return e
@@ -208,7 +208,7 @@ func (l *location) warnUnknownGroups(r *reader, at place, text string, e *entry)
 // location converts a Python server location to a route entry.
 type location struct{ *legacy.Location }
 
-// applyHeaders translates headers and cache_control.
+// applyHeaders translates a location's headers and cache_control settings.
 func (l *location) applyHeaders(r *reader, e *entry) {
 	isDirect := e.respondsDirectly()
 	request := &fieldEdits{entry: e, rules: requestFields, request: true}

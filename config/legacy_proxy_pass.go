@@ -175,7 +175,7 @@ func checkForwardPath(t model.Template) error {
 		case model.VariableGroup:
 			sample.WriteByte('x')
 		default:
-			return errors.New("the path may contain only {path} and the pattern's groups: remove the other variables")
+			return errors.New("the path may contain only {path} and the pattern's capture groups: remove the other variables")
 		}
 	}
 	text := sample.String()

@@ -62,7 +62,7 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 			s.r.Warnf(one.At, "redirects to %s, which no route matches: "+
 				"add a route, or set server.serve_static: true to publish static_dir", to)
 		case to == one.Path || to != "" && next[to] == one.Path:
-			s.r.Warnf(one.At, "redirects back to %s in a loop: use a different target", one.Path)
+			s.r.Warnf(one.At, "creates a redirect loop back to %s: use a different target", one.Path)
 		}
 	}
 }
@@ -120,8 +120,8 @@ type pathMatcher struct {
 	path       string
 }
 
-// find returns the position of the first location that matches path. It skips __default__, which is only a
-// fallback.
+// find returns the config file position of the first location that matches path. It skips the __default__
+// location, which is only a fallback.
 func (s *locationSet) find(path string) (place, bool) {
 	i := slices.IndexFunc(s.matchers, func(m pathMatcher) bool {
 		if m.expression == nil {
@@ -135,7 +135,7 @@ func (s *locationSet) find(path string) (place, bool) {
 	return s.matchers[i].at, true
 }
 
-// matchers returns the location's matcher, or nil for __default__ and for locations without a backend or
+// matchers returns the location's path matchers, or nil for __default__ and for locations without a backend or
 // response.
 func (l *location) matchers(e *entry) []pathMatcher {
 	if l.Kind() == legacy.DefaultPattern || !l.ProxyPass.IsSet() && !l.Return.IsSet() {

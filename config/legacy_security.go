@@ -29,7 +29,7 @@ func (s *routeSet) tooExpensive(paths int) bool {
 }
 
 // partialMatch returns a route that matches path but also has a host, listener, condition or priority, or nil if
-// there is no such route. Requests that it matches would bypass a route added for the path alone.
+// there is no such route. Requests that match such a route would bypass a route added for the path alone.
 func (s *routeSet) partialMatch(path string) *routeGroup {
 	return s.firstGroup(func(g *routeGroup) bool {
 		e := g.first

@@ -65,7 +65,7 @@ func (r listenerDecoder) checkHTTP3(on, proxyProtocol option[bool], tls bool, en
 	case !tls:
 		r.Errorf(on.At, "HTTP/3 requires TLS on this listener: %s, or remove http3", enable)
 	case proxyProtocol.Value:
-		r.Errorf(on.At, "HTTP/3 does not support the PROXY protocol, so nodes would mistake the proxy for the client: "+
+		r.Errorf(on.At, "HTTP/3 does not support the PROXY protocol, so nodes would see the load balancer as the client: "+
 			"remove http3 or proxy_protocol")
 	}
 }

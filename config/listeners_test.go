@@ -84,7 +84,7 @@ func TestHTTP3(t *testing.T) {
 	}
 	const withProxy = "server:\n  trusted_proxies: [10.0.0.1]\n  proxy_protocol: true\n  http3: true\n  reverse_proxy: [{}]\n"
 	wantProblems(t, withProxy+ssl, files, "4: server.http3: HTTP/3 does not support the PROXY protocol, "+
-		"so nodes would mistake the proxy for the client: remove http3 or proxy_protocol")
+		"so nodes would see the load balancer as the client: remove http3 or proxy_protocol")
 }
 
 func TestInvalidListeners(t *testing.T) {

@@ -44,8 +44,8 @@ func repeats(g *routeGroup) bool {
 	return sameMethod && len(c.Headers) == 0 && (len(c.Query) == 0 || !strings.ContainsAny(to.To, "?#"))
 }
 
-// loops follows a redirect for a few hops and reports whether it keeps hitting g on the given listener and
-// host.
+// loops follows a redirect for a few hops and reports whether every hop matches route g again on the given
+// listener and host.
 func (s *routeSet) loops(g *routeGroup, at site, listeners map[string]*resourcev1.Listener, steps *int) bool {
 	path, expression := g.first.path.Or("/"), (*regexp.Regexp)(nil)
 	if g.first.match.Value == "regex" {

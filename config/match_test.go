@@ -71,7 +71,7 @@ func TestNamesOfRoutes(t *testing.T) {
 	wantProblems(t, document("path: /a, name: /b", "path: /b"), nil,
 		`4: server.reverse_proxy[1]: the route on line 3 already has the name "/b": use a different name`)
 	wantProblems(t, document("path: /a, name: x", "path: /a, name: y"), nil,
-		`4: server.reverse_proxy[1].name: differs from line 3, in another entry of the same route: `+
+		`4: server.reverse_proxy[1].name: differs from the value on line 3, in another entry of the same route: `+
 			`use the same value in both, or remove one`)
 	for _, name := range []string{`" a"`, `"a\tb"`, "'/x [GET]'", "none", strings.Repeat("n", 129)} {
 		if _, problems := Parse([]byte(document("path: /a, name: "+name, "path: /b")), nil); !problems.HasErrors() {

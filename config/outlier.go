@@ -99,7 +99,7 @@ func (r outlierDecoder) decode(v value) (*resourcev1.OutlierDetection, bool) {
 		return nil, false
 	}
 	if o.ConsecutiveFailures == 0 && o.FailurePercent == 0 {
-		r.Warnf(v, "ejects no backends: set consecutive_failures or failure_percent, or remove the section")
+		r.Warnf(v, "never ejects a backend: set consecutive_failures or failure_percent, or remove the section")
 	}
 	return o, true
 }

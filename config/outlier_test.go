@@ -39,7 +39,7 @@ func TestOutlierDetection(t *testing.T) {
 func TestOutlierDetectionProblems(t *testing.T) {
 	for section, want := range map[string]string{
 		"{max_ejection_percent: 101}":                      "101 is out of range",
-		"{consecutive_failures: 0}":                        "ejects no backends",
+		"{consecutive_failures: 0}":                        "never ejects a backend",
 		"{base_ejection_time: 10m, max_ejection_time: 1m}": "shorter than base_ejection_time (10m)",
 		"{base_ejection_tim: 10m}":                         "did you mean base_ejection_time?",
 		"5":                                                "expected a mapping such as {consecutive_failures: 5",

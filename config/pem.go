@@ -104,7 +104,7 @@ func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Cer
 		}
 		certificate, err := x509.ParseCertificate(block.DER)
 		if err != nil {
-			r.Errorf(file.At, "certificate %d in %s cannot be read: %s",
+			r.Errorf(file.At, "certificate %d in %s is invalid: %s",
 				number, quote(file.Value), strings.TrimPrefix(err.Error(), "x509: "))
 			return nil
 		}
@@ -114,7 +114,7 @@ func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Cer
 	case r.ErrorCount() > before:
 		return nil
 	case out == nil && number > 0:
-		r.Errorf(file.At, "%s contains no readable certificate: use a different file", quote(file.Value))
+		r.Errorf(file.At, "%s contains no parsable certificate: use a different file", quote(file.Value))
 	case out == nil:
 		r.Errorf(file.At, "%s %s", quote(file.Value),
 			credentials.DescribeMissing(data, blocks, "certificate", "-----BEGIN CERTIFICATE-----"))
@@ -260,7 +260,7 @@ func (r *fileReader) warnChain(file option[string], chain []*x509.Certificate) {
 	switch isSelfSigned := isIssuer(leaf, leaf); {
 	case isSelfSigned:
 	case len(chain) > 1 && !isIssuer(chain[1], leaf):
-		r.Warnf(file.At, "%s lacks the issuer of its first certificate: many clients will reject it; "+
+		r.Warnf(file.At, "%s lacks the issuer of the leaf certificate: many clients will reject it; "+
 			"use the chain that the CA provided", quote(file.Value))
 	case len(chain) == 1 && isPublic:
 		r.Warnf(file.At, "%s has no intermediate certificate: many clients will reject it; "+

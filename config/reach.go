@@ -24,10 +24,10 @@ type reach struct {
 	wide map[claim]bool
 	// expressions maps a literal prefix and host to the regex routes that match every path with that prefix.
 	expressions map[claim][]*routeGroup
-	// lengths holds the distinct lengths of the literal prefixes in expressions, sorted.
+	// lengths holds the distinct lengths of the literal prefixes that are keys of the expressions map, sorted.
 	lengths []int
 	begins  map[*entry]regexPrefix
-	// first maps each regex and host to the order of its first route.
+	// first maps each pair of regex and host to the order of the first route that uses the pair.
 	first map[claim]uint32
 	steps int
 	// priorities is nil if every priority is 0.

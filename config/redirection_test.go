@@ -79,7 +79,7 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 		{"/b/c", "  reverse_proxy: [{path: /b}]\n", ""},
 		{"/b", routing(`"__default__": {proxy_pass: "http://b"}`), ""},
 		{"https://example.com/b", "", ""},
-		{"/a", "", at + "warning: redirects back to /a in a loop: use a different target"},
+		{"/a", "", at + "warning: creates a redirect loop back to /a: use a different target"},
 	} {
 		var want []string
 		if c.want != "" {
@@ -88,7 +88,7 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 		wantProblems(t, redirecting("[{/a: '"+c.to+"'}]", c.rest), nil, want...)
 	}
 	if _, problems := parse([]byte(redirecting("[{/a: /b}, {/b: /a}]", "")), nil,
-		today); !strings.Contains(joined(problems), "in a loop") {
+		today); !strings.Contains(joined(problems), "redirect loop") {
 		t.Errorf("got %q for two redirects that lead to each other, want a warning", problems)
 	}
 }

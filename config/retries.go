@@ -103,7 +103,8 @@ var retryWords = map[string]string{
 	"gateway-error": "502-504",
 }
 
-// retriedStatuses reads a status range, a gRPC status, or connect_failure, for which it returns 0.
+// retriedStatuses reads an HTTP status range, a gRPC status, or connect_failure. For connect_failure, first and
+// last are 0.
 func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	if r.Recording() {
 		r.RecordsShape(v, func() shape { return syntax.NumberShape(minRetryStatus, maxRetryStatus) })

@@ -64,7 +64,7 @@ func TestInvalidTemplates(t *testing.T) {
 		"{usr}": `{usr} is not a known variable: did you mean {user}? Use "{{" for a literal brace`,
 		"{}": `{} is not a known variable: ` +
 			`use {path}, {host}, {query}, {client_ip}, {user}, {query}, or "{{" for a literal brace`,
-		"{query}":                    "{query} is both a variable and a regex group: rename the group",
+		"{query}":                    "{query} is both a variable and a capture group: rename the group",
 		strings.Repeat("{path}", 17): "too many variables in the template (limit 16)",
 	} {
 		if _, err := model.ParseTemplate(text, []string{"user", "query"}); err == nil || err.Error() != want {
@@ -133,7 +133,7 @@ func TestInvalidHeaderEdits(t *testing.T) {
 	wantProblems(t, routeEntry("{path: /, request_headers: {set: {A: b}}}\n")+"    - {path: /, request_headers: {set: {A: c}}}\n", nil,
 		`4: server.reverse_proxy[1]: warning: localhost:80 is already listed on line 3 of this route: `+
 			`the entries are merged into one backend with weight 2`,
-		"4: server.reverse_proxy[1].request_headers: differs from line 3, in another entry of the same route: "+
+		"4: server.reverse_proxy[1].request_headers: differs from the value on line 3, in another entry of the same route: "+
 			"use the same value in both, or remove one")
 }
 
@@ -195,7 +195,7 @@ func TestResponseProblems(t *testing.T) {
 		wantProblems(t, routeEntry(entry), nil, want)
 	}
 	wantProblems(t, routeEntry("{path: /, redirect: {to: 'http://a'}}")+"    - {path: /, port: 81}\n", nil,
-		"3: server.reverse_proxy[0].redirect: another entry of this route has a backend: remove one of them")
+		"3: server.reverse_proxy[0].redirect: another entry of this route has a backend: remove one of the entries")
 }
 
 func TestProxyProtocolNeedsTrustedProxies(t *testing.T) {

@@ -72,7 +72,7 @@ type routeOption struct {
 	name string
 	// form, initial and about correspond to the Form, Default and Doc fields of [syntax.Key].
 	form, initial, about string
-	// read parses the option into its field in policies, and value returns that field.
+	// read parses the option into its field of the policies struct, and value returns that field.
 	read  func(r *reader, v value, e *entry)
 	value func(p *policies) syntax.Setting
 
@@ -348,7 +348,7 @@ func agree(r *reader, have, other syntax.Setting) {
 	case !have.IsSet():
 		have.Assign(other)
 	case !have.Equal(other):
-		r.Errorf(other, "differs from line %d, in another entry of the same route: "+
+		r.Errorf(other, "differs from the value on line %d, in another entry of the same route: "+
 			"use the same value in both, or remove one", have.Where().Line)
 	}
 }

@@ -212,7 +212,8 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 	return e.conditions().Count() == 0 || s.countConditional(e)
 }
 
-// countConditional counts a conditional route and reports whether it is within the limit.
+// countConditional counts a conditional route against the per-path limit and reports whether the limit still
+// holds.
 func (s *routeSet) countConditional(e *entry) bool {
 	path := model.RuleText(nil, e.pathMatch(), e.path.Or("/"), "")
 	for _, of := range e.sites() {
@@ -264,7 +265,7 @@ func (g *routeGroup) join(r *reader, e *entry) {
 		g.policies.join(r, e.policies)
 	}
 	if own := g.directResponse(); own.IsSet() && len(g.backends) > 0 {
-		r.Errorf(own, "another entry of this route has a backend: remove one of them")
+		r.Errorf(own, "another entry of this route has a backend: remove one of the entries")
 	}
 }
 
@@ -433,7 +434,8 @@ func (b *backend) resource() *resourcev1.Backend {
 	return one
 }
 
-// addWeight adds the weight of a duplicate backend. The duplicates must agree on TLS.
+// addWeight adds the weight of the duplicate backend more to have. The duplicates must have the same TLS, backup
+// and discovery settings.
 func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int) {
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:

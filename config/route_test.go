@@ -253,7 +253,7 @@ func TestEntriesOfOneRouteMustAgree(t *testing.T) {
 		document := fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /a, host: a, port: 1, ssl: true, %s: %s}\n"+
 			"    - {path: /a, host: b, port: 1, ssl: true, %s: %s}\n", key, values[0], key, values[1])
 		wantProblems(t, document, files,
-			fmt.Sprintf("4: server.reverse_proxy[1].%s: differs from line 3, in another entry of the same route: "+
+			fmt.Sprintf("4: server.reverse_proxy[1].%s: differs from the value on line 3, in another entry of the same route: "+
 				"use the same value in both, or remove one", key))
 	}
 	mustParse(t, "server:\n  reverse_proxy:\n    - {path: /a, host: a, health_check: {interval: 1s}}\n"+

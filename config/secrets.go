@@ -84,7 +84,8 @@ func (r *fileReader) secretBody(v value) (string, bool) {
 	return r.keepSecret(text), true
 }
 
-// secret returns the content of a UTF-8 file without its byte order mark.
+// secret reads a secret from a file or an environment variable, and returns its UTF-8 text without a byte order
+// mark.
 func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	var s secretSettings
 	r.RecordsShape(v, func() shape { return syntax.LiteralSection.Shape(r.Reader) }) // {literal: TEXT} is valid too

@@ -10,7 +10,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// part is one item of a split, as written.
+// part is one entry of a traffic split, as written in the config file.
 type part struct {
 	at       place
 	weight   option[uint32]
@@ -39,10 +39,10 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 			case syntax.IsNull(item.Node):
 				r.WrongValue(item, "expected "+splitSection.Form)
 			case len(parts) == model.MaxParts:
-				r.Errorf(item, "too many parts (limit %d)", model.MaxParts)
+				r.Errorf(item, "too many split parts (limit %d)", model.MaxParts)
 			case splitSection.Read(r, item, &p):
 				if !p.backends.IsSet() && r.ErrorCount() == before {
-					r.Errorf(item, "this part has no backends: expected %s", splitSection.Form)
+					r.Errorf(item, "this split part has no backends: expected %s", splitSection.Form)
 				}
 				parts = append(parts, p)
 			}
@@ -111,7 +111,7 @@ func (g *routeGroup) rejectSharedBackends(r *reader) {
 		case other == nil:
 			first[name] = b
 		case other.part != b.part:
-			r.Errorf(b.at, "%s is also in part %d, on line %d: keep it in only one part", name, other.part, other.at.Line)
+			r.Errorf(b.at, "%s is also in split part %d, on line %d: keep it in only one part", name, other.part, other.at.Line)
 		}
 	}
 }

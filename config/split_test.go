@@ -56,7 +56,7 @@ server:
 func TestSplitProblems(t *testing.T) {
 	for entry, want := range map[string]string{
 		"split: []": "split: empty list: add a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
-		"split: [{weight: 5}]": "split[0]: this part has no backends: " +
+		"split: [{weight: 5}]": "split[0]: this split part has no backends: " +
 			"expected a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"split: [{wieght: 5}]":    "split[0].wieght: unknown key: did you mean weight?",
 		"split: [{weight: 1001}]": "split[0].weight: 1001 is out of range: expected an integer from 0 to 1000",
@@ -69,8 +69,8 @@ func TestSplitProblems(t *testing.T) {
 		"split: [{backends: [{port: 2, weight: 0}]}]": "split[0].backends[0]: " +
 			"warning: every backend of this split part has weight 0: its requests go to the other parts",
 		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]": "split[1].backends[1]: " +
-			"localhost:2 is also in part 1, on line 3: keep it in only one part",
-		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: too many parts (limit 32)",
+			"localhost:2 is also in split part 1, on line 3: keep it in only one part",
+		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: too many split parts (limit 32)",
 	} {
 		wantProblems(t, routeEntry(entry), nil, "3: server.reverse_proxy[0]."+want)
 	}

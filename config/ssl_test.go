@@ -61,7 +61,7 @@ func TestCertificateProblems(t *testing.T) {
 		}},
 		"no PEM": {[]byte("x"), key,
 			[]string{certAt + `"./ssl/cert.pem" contains no certificate in PEM format, which begins with -----BEGIN CERTIFICATE-----`}},
-		"broken": {broken, key, []string{certAt + `certificate 1 in "./ssl/cert.pem" cannot be read: malformed certificate`}},
+		"broken": {broken, key, []string{certAt + `certificate 1 in "./ssl/cert.pem" is invalid: malformed certificate`}},
 		"swapped": {key, cert, []string{
 			certAt + `"./ssl/cert.pem" contains a private key, not a certificate: use the certificate file`,
 			keyAt + `"./ssl/key.pem" contains a certificate, not a private key: use the key file`,

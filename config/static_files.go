@@ -114,7 +114,7 @@ func (r filesDecoder) cacheControl(v value) (rules []*resourcev1.CacheControlRul
 		case !strings.HasPrefix(pattern, "/") && !strings.HasPrefix(pattern, "*"), len(pattern) > website.MaxPathBytes:
 			r.Errorf(child, `invalid pattern %s: must start with "/" or "*"`, quote(pattern))
 		case strings.Contains(pattern, "{"):
-			r.Errorf(child, `invalid pattern %s: "*" is the only wildcard; use one pattern per alternative`,
+			r.Errorf(child, `invalid pattern %s: "*" is the only wildcard; list each alternative as a separate pattern`,
 				quote(pattern))
 		case text == "", len(text) > maxHeaderValueBytes, !visible.Is(text), strings.ContainsAny(text, "\r\n"):
 			r.Errorf(child, "invalid Cache-Control value %s", quote(text))

@@ -28,8 +28,9 @@ func IsStored(stored map[string][]byte, name string) bool {
 	return stored[name] != nil || stored[fileMarker+name] != nil
 }
 
-// parseNames parses a config with file names as placeholders for file contents. If use returns false, it
-// parses the config again with the rules of earlier versions.
+// parseNames parses a config with file names as placeholders for file contents, and passes the result to the use
+// callback. If the callback returns false, parseNames parses the config again with the rules of earlier
+// versions.
 func parseNames(document []byte, use func(names *model.Resources) bool) {
 	for _, tolerate := range [][]Tolerance{{AllowEmpty, syntax.NamesOnly}, {AcceptedBefore, syntax.NamesOnly}} {
 		names, _ := Parse(document, func(string) ([]byte, error) { return nil, ErrStored }, tolerate...)
@@ -84,7 +85,8 @@ func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*res
 	return all
 }
 
-// addPages adds the error page files. named holds their names as placeholders.
+// addPages records the contents of a route's error page files. named holds the pages with file name
+// placeholders, and same holds the corresponding pages in made.
 func (f storedFiles) addPages(named, same []*resourcev1.ErrorPage, made *model.Resources) {
 	for i, page := range same {
 		if i < len(named) && isFileMarker(named[i].GetText()) {

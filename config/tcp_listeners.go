@@ -50,7 +50,7 @@ func (r listenerDecoder) addTCPListeners(
 		t.listener = syntax.OptionAt(names[at], t.listen.At)
 		l := further[names[at]]
 		if l.ProxyProtocol != acceptsProxy {
-			r.Errorf(t.at, "proxy_protocol differs from the route %s on the same port: use the same value in both", names[at])
+			r.Errorf(t.at, "proxy_protocol conflicts with the route %s on the same port: use the same value", names[at])
 		}
 		if t.acceptsProxy.Value && len(s.trustedProxies.Value) == 0 {
 			r.Errorf(t.acceptsProxy.At, "requires trusted_proxies: list the addresses of the proxies that send the header")
@@ -75,7 +75,7 @@ func (r tcpDecoder) checkSharedPorts(routes tcpRoutes, certificates []filePair, 
 			if other := owners[[2]string{listener, host}]; other != "" && host == "" {
 				r.Errorf(t.listener.At, "the route %s also uses this port: use a different port, or set sni", other)
 			} else if other != "" {
-				r.Errorf(t.sni.At, "the route %s also matches %s on this port: remove it from one of them", other, host)
+				r.Errorf(t.sni.At, "the route %s also matches %s on this port: remove the name from one route", other, host)
 			}
 			owners[[2]string{listener, host}] = t.name.Value
 		}

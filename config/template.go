@@ -147,7 +147,7 @@ func groupStart(expression string, n int) int {
 	return len(expression)
 }
 
-// groups returns the group names available to the route's templates.
+// groups returns the regex capture group names available to the route's templates.
 func (e *entry) groups() []string {
 	if e.match.Value != "regex" {
 		return nil

@@ -33,7 +33,7 @@ func (r *reader) warnBodyVariables(at place, respond *resourcev1.Respond, groups
 		case name[0] == '{':
 		case model.VariableNames[name] == model.NoVariable && !slices.Contains(groups, name):
 			if guess := visible.Nearest(name, groups); guess != "" {
-				r.Warnf(at, "{%s} is not a capture group of the path, so it is literal text: did you mean {%s}?", name, guess)
+				r.Warnf(at, "{%s} is not a capture group of the path regex, so it is literal text: did you mean {%s}?", name, guess)
 				return
 			}
 		case codeBefore.MatchString(before), codeAfter.MatchString(after), isScript && operandBefore.MatchString(before),

@@ -209,7 +209,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	}
 	// The backup may have invalidated admin.yaml, which the operator's next command needs.
 	if err := errors.Join(b.caRotation.Apply(), b.admin.Ensure()); err != nil {
-		return nil, fmt.Errorf("backup restored, but cannot update the data directory: %w", err)
+		return nil, fmt.Errorf("backup restored, but the data directory cannot be updated: %w", err)
 	}
 	return result, nil
 }

@@ -112,7 +112,8 @@ func moveAway(o Options) (aside string, err error) {
 	return aside, finishMove(o)
 }
 
-// finishMove moves the remaining files of a store that was moved aside.
+// finishMove completes an interrupted move of a previous cluster's store by moving the remaining files into the
+// same directory.
 func finishMove(o Options) error {
 	all, err := filepath.Glob(filepath.Join(o.DataDir, asidePattern))
 	if err != nil {

@@ -23,7 +23,7 @@ func newAccessCache() accessCache {
 	return accessCache{make(map[string]weak.Pointer[auth.Policy]), make(map[string]weak.Pointer[ipset.Set])}
 }
 
-// prune removes entries that no route uses.
+// prune removes the cache entries that no route uses.
 func (c *accessCache) prune() {
 	removeUnused(c.policies)
 	removeUnused(c.lists)

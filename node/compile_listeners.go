@@ -141,7 +141,8 @@ func (c *compiler) httpsRedirect(l *resourcev1.Listener) *proxy.HTTPSRedirect {
 	}}
 }
 
-// addressOf returns a listener's host:port. Options override the resource.
+// addressOf returns a listener's host:port. An address in the node's options takes precedence over the listener
+// resource.
 func (c *compiler) addressOf(name string, l *resourcev1.Listener) string {
 	if address := c.flags.address(name); address != "" {
 		return address

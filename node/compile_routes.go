@@ -140,7 +140,8 @@ func (g *Generation) addOutlierPool(name string, p *pool) {
 	g.outlierPools[name] = p
 }
 
-// members decodes a pool's settings and acquires its backends. The result is valid until the next call.
+// members decodes a pool's settings, acquires its backends and returns them as pool members. The result is valid
+// until the next call.
 func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Member, error) {
 	p := &c.scratch.pool
 	if err := resource.Decode(p); err != nil { // Decode resets p first

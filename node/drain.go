@@ -57,7 +57,8 @@ func (n *Node) Load() *fleetv1.Load {
 	return load
 }
 
-// loggedPeerCapacity wraps Options.PeerCapacity to warn once per drain when capacity runs out.
+// loggedPeerCapacity wraps Options.PeerCapacity to log a warning once per drain when the other nodes run out of
+// capacity.
 func (n *Node) loggedPeerCapacity() func() int {
 	if n.peerCapacity == nil {
 		return nil
@@ -85,7 +86,7 @@ func (n *Node) Capacity() int {
 	return n.limit.Free()
 }
 
-// AtConnectionLimit returns the connection limit if a client had to wait in the last ten seconds, and 0
+// AtConnectionLimit returns the connection limit if that limit made a client wait in the last ten seconds, and 0
 // otherwise.
 func (n *Node) AtConnectionLimit() (limit int) {
 	if n.live.Load() != nil && n.limit.Reached() {

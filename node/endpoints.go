@@ -23,7 +23,7 @@ func (n *Node) SetEndpoints(key string, endpoints []model.Endpoint) {
 	n.registry.SetEndpoints(key, endpoints)
 }
 
-// DNSAnswers exposes the latest DNS answers for backends, so that they can outlive the process.
+// DNSAnswers exposes the latest DNS answers for backends, so that they can be saved across process restarts.
 type DNSAnswers interface {
 	Answers() map[string]*dns.Answer
 	AnswersVersion() uint64

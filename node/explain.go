@@ -266,7 +266,8 @@ func failOpenNote(e proxy.Explanation) string {
 	return ""
 }
 
-// webSocketHostNote explains why a backend may reject a WebSocket.
+// webSocketHostNote returns a hint if the backend may reject a WebSocket because the forwarded Host differs from
+// Origin, or "" otherwise.
 func webSocketHostNote(e proxy.Explanation) string {
 	if e.StrangeHost == "" {
 		return ""

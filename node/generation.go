@@ -41,8 +41,8 @@ type Generation struct {
 	closesUnhealthy bool // a TCP route has on_unhealthy: close
 	// outlierPools holds the pools with outlier detection, by name. It may be nil.
 	outlierPools map[string]*pool
-	// certificates is in bundle order and indexed by byName. Unchanged entries are shared with the previous
-	// generation.
+	// certificates is in bundle order; the byName field indexes it. Unchanged entries are shared with the
+	// previous generation.
 	certificates []*certificates.Certificate
 	byName       *certificates.Index
 	timeouts     model.ClientTimeouts
@@ -75,7 +75,7 @@ func (g *Generation) main() *service {
 	return g.services[0]
 }
 
-// service returns a listener by name, or nil.
+// service returns the service for the named listener, or nil if there is none.
 func (g *Generation) service(name string) *service {
 	for _, s := range g.services {
 		if s.name == name {
@@ -85,7 +85,8 @@ func (g *Generation) service(name string) *service {
 	return nil
 }
 
-// portAt returns the port with the given configured address, or nil.
+// portAt returns the port with the given configured address, or nil. For an address with port number 0, the
+// listener name must also match.
 func (g *Generation) portAt(address, name string) *port {
 	if g == nil {
 		return nil

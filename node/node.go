@@ -84,8 +84,8 @@ type Options struct {
 	// InheritedHTTP3 holds the inherited UDP sockets.
 	InheritedHTTP3 []InheritedHTTP3
 	// Activated holds sockets opened by a supervisor, which keeps them open across restarts so that clients
-	// queue instead of being refused. Listeners with matching addresses use them. The node closes its
-	// descriptors.
+	// queue instead of being refused. A listener uses the activated socket that matches its address. The node
+	// closes its own copies of the descriptors.
 	Activated []*net.TCPListener
 	// RequestQuota requests shared rate limit quota from the nodes passed to SetMembers. If nil, this is the
 	// only node.
@@ -96,7 +96,8 @@ type Options struct {
 	dialContext func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Node is a data plane. It is safe for concurrent use.
+// Node is a data plane instance: it accepts client connections and proxies their traffic. It is safe for
+// concurrent use.
 type Node struct {
 	flags        addressFlags
 	logger       *slog.Logger
@@ -283,8 +284,8 @@ func (n *Node) SetSharedSecrets(shared [][]byte) {
 	}
 }
 
-// SetIssuedCertificates replaces the certificates issued by the control node, effective from the next
-// handshake. Invalid ones are skipped and reported in the error.
+// SetIssuedCertificates replaces the certificates issued by the control node, effective from the next handshake.
+// Invalid certificates are skipped and reported in the returned error.
 func (n *Node) SetIssuedCertificates(issued []certificates.Pair) error {
 	return n.certificates.SetIssued(issued)
 }

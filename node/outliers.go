@@ -65,7 +65,8 @@ func newOutliers(p *health.Prober, logger *slog.Logger, changed func()) *outlier
 	}
 }
 
-// serve attaches the detectors to the pools of a new live generation. Unchanged pools keep their detectors.
+// serve attaches the outlier detectors to the pools of a new live generation. Unchanged pools keep their
+// detectors.
 func (o *outliers) serve(g *Generation) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -87,7 +88,7 @@ func (o *outliers) serve(g *Generation) {
 	o.wake.signal()
 }
 
-// detect attaches the previous pool's detector to p, or creates one. The caller holds mu.
+// detect attaches the previous pool's outlier detector to p, or creates a new detector. The caller holds mu.
 func (o *outliers) detect(name string, old *detectedPool, p *upstream.Pool, policy *resourcev1.OutlierDetection) {
 	next := &detectedPool{
 		pool: p, policy: policy, backends: make(map[outlier.ID]*upstream.Backend), version: p.EndpointsVersion(), updated: time.Now(),

@@ -224,7 +224,8 @@ func (b *quotaBatch) finish(m *peerv1.LendResponse, now time.Duration) {
 	})
 }
 
-// grant returns the grant for one request. It ignores a response whose shape does not match the requests.
+// grant returns the grant for quota request j of limit i, and reports whether quota was granted. It ignores a
+// response whose list lengths do not match the requests.
 func (b *quotaBatch) grant(m *peerv1.LendResponse, i, j int) (g ratelimit.Grant, granted bool) {
 	if len(m.GetLimits()) != len(b.limits) {
 		return g, false

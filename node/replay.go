@@ -175,7 +175,8 @@ func shownMethod(method []byte) string {
 	return "*"
 }
 
-// aggregate groups the requests whose routing changes.
+// aggregate groups the replayed requests whose routing would change by method, host, path shape, routes and
+// effect.
 func (r *replay) aggregate() {
 	type kind struct {
 		movedRequest

@@ -89,7 +89,7 @@ func (s BackendStatus) Message() *fleetv1.BackendStatus {
 	}
 }
 
-// optionalTimestamp returns nil for the zero Time.
+// optionalTimestamp converts t to a protobuf timestamp. It returns nil for the zero Time.
 func optionalTimestamp(t time.Time) *timestamppb.Timestamp {
 	if t.IsZero() {
 		return nil

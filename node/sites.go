@@ -25,9 +25,9 @@ func (g *Generation) fileSources(match func(*proxy.Route) bool) (sources []*file
 	return sources
 }
 
-// lacksRestrictionsOf returns a predicate for routes whose hosts have an access restriction in the generation
-// other but not in g. other may be nil. Such a route must not serve that generation's files, because a
-// restriction is often lifted together with the removal of the files it protected.
+// lacksRestrictionsOf returns a predicate that reports whether a route's hosts have an access restriction in
+// other but not in g. other may be nil. Such a route must not serve the other generation's files, because a
+// restriction is often lifted when the files it protected are removed.
 func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) bool {
 	var lacking []*proxy.Route
 	if other != nil && len(g.withFiles) > 0 {

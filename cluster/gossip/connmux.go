@@ -25,7 +25,7 @@ type connMux struct {
 	streams   chan net.Conn
 	handleTLS func(net.Conn) // if nil, TLS connections are closed
 	timeout   time.Duration
-	// pending holds a slot for each connection that has not sent its first byte.
+	// pending is a semaphore that limits the number of connections that have not yet sent their first byte.
 	pending   chan struct{}
 	refused   atomic.Uint64
 	detecting sync.WaitGroup

@@ -68,8 +68,8 @@ func (o *outbox) broadcast(message []byte, members int) error {
 	return o.put(&outgoing{bytes: message, first: first, later: later})
 }
 
-// relay queues another member's message. The origin's first gossip round reached gossipNodes members, which
-// share the remaining members among their own first rounds.
+// relay queues another member's message for retransmission. The origin's first gossip round reached gossipNodes
+// members, so each relaying member sends its first round to an equal share of the remaining members.
 func (o *outbox) relay(message []byte, members int) error {
 	if reachesAll(members) {
 		return o.put(&outgoing{bytes: message, later: repairSends})
@@ -85,7 +85,7 @@ func firstRound(members int) int { return min(max(0, members-1), gossipNodes) }
 // reachesAll reports whether a message reaches all other members in its first gossip round.
 func reachesAll(members int) bool { return firstRound(members) >= members-1 }
 
-// put queues a message. If the queue is full, it drops the most-sent message.
+// put queues a message. If the queue is full, it drops the message that has been transmitted the most times.
 func (o *outbox) put(m *outgoing) error {
 	if len(m.bytes) > MaxMessage {
 		return fmt.Errorf("message too large: %d bytes (limit %d)", len(m.bytes), MaxMessage)

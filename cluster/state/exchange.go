@@ -46,11 +46,11 @@ func DecodeExchange(b []byte) ([]AgedMessage, error) {
 	for b = b[1:]; len(b) > 0; {
 		age, rest, err := cutUvarint(b, uint64(maxAge.Milliseconds()))
 		if err != nil {
-			return nil, fmt.Errorf("message age: %w", err)
+			return nil, fmt.Errorf("invalid message age: %w", err)
 		}
 		length, rest, err := cutUvarint(rest, maxExchangedMessage)
 		if err != nil {
-			return nil, fmt.Errorf("message length: %w", err)
+			return nil, fmt.Errorf("invalid message length: %w", err)
 		}
 		if length > uint64(len(rest)) {
 			return nil, errTruncated

@@ -33,13 +33,13 @@ func TestExchangeLimitsAges(t *testing.T) {
 func TestDecodeInvalidExchange(t *testing.T) {
 	valid := AppendExchange(nil, AgedMessage{Message: []byte("message")})
 	for want, b := range map[string][]byte{
-		"empty":                         nil,
-		"version: 1":                    {1},
-		"truncated":                     valid[:len(valid)-1],
-		"message age: truncated":        {exchangeVersion, 0x80},
-		"message age: value exceeds":    bytes.Join([][]byte{{exchangeVersion}, bytes.Repeat([]byte{0xff}, 11)}, nil),
-		"message length: truncated":     {exchangeVersion, 1},
-		"message length: value exceeds": {exchangeVersion, 1, 0xff, 0x7f},
+		"empty":                                 nil,
+		"version: 1":                            {1},
+		"truncated":                             valid[:len(valid)-1],
+		"invalid message age: truncated":        {exchangeVersion, 0x80},
+		"invalid message age: value exceeds":    bytes.Join([][]byte{{exchangeVersion}, bytes.Repeat([]byte{0xff}, 11)}, nil),
+		"invalid message length: truncated":     {exchangeVersion, 1},
+		"invalid message length: value exceeds": {exchangeVersion, 1, 0xff, 0x7f},
 	} {
 		if got, err := DecodeExchange(b); err == nil || got != nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, %v", want, got, err)

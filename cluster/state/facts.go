@@ -94,7 +94,8 @@ const (
 // ErrLayout is returned for metadata with an unknown layout version.
 var ErrLayout = errors.New("unknown metadata layout version")
 
-// EncodeUnsigned returns the metadata without its signature. With a voucher, the caller appends the signature.
+// EncodeUnsigned returns the encoded metadata without its signature. If the metadata has a voucher, the caller
+// appends the signature.
 func (m Metadata) EncodeUnsigned() []byte {
 	b := make([]byte, 0, fullSize)
 	var flags byte

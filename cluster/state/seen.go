@@ -56,8 +56,9 @@ func (s *SeenMessages) Add(o Origin, sequence uint64, now time.Time) {
 	}
 }
 
-// Age returns a lower bound on a message's age, derived from the latest message of the same origin, or zero if
-// the message is newer than all recorded messages. A relaying member therefore cannot make a message look newer.
+// Age returns a lower bound on a message's age, derived from the latest message of the same origin, so that a
+// relaying member cannot make the message look newer. It returns zero if the message is newer than all recorded
+// messages from that origin.
 func (s *SeenMessages) Age(o Origin, sequence uint64, now time.Time) time.Duration {
 	m := s.origins[o]
 	if m == nil {

@@ -50,7 +50,7 @@ func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.Join
 		})
 		if len(others) == 0 {
 			return nil, errors.New("--join lists only this control node. To start all control nodes with the same " +
-				"command, list them all, set --bootstrap-expect to their number, and pass a pre-shared token " +
+				"command, list them all, set --bootstrap-expect to the node count, and pass a pre-shared token " +
 				"(openssl rand -hex 32) in --control-token-file")
 		}
 		var problems []error

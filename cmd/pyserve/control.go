@@ -32,8 +32,8 @@ type controlOptions struct {
 	forgetAfter                                                            time.Duration
 	sources                                                                sourceOptions
 
-	// localDashboard makes the open dashboard unrestricted, but limits it to requests with a loopback Host
-	// header.
+	// localDashboard lifts the restrictions on the unauthenticated dashboard, but accepts only requests with a
+	// loopback Host header.
 	localDashboard bool
 }
 

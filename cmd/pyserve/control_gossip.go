@@ -24,7 +24,7 @@ type controlGossip struct {
 	voucher []byte
 }
 
-// connect attaches c and applies the buffered updates.
+// connect attaches the gossip cluster c and applies the updates that were buffered before gossip started.
 func (g *controlGossip) connect(c *cluster.Cluster) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()

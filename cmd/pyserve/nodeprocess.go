@@ -31,7 +31,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// stopMargin extends the drain timeout to let gossip and the access log stop.
+// stopMargin is added to the drain timeout to give gossip and the access log time to shut down.
 const stopMargin = 10 * time.Second
 
 // stop drains and stops the node, within the time that server.timeouts allows.

@@ -108,7 +108,7 @@ func (p *nodeProcess) serveFile(
 	}
 	if resources.ACME != nil {
 		if resources.Listener.GetCertificate() == "" {
-			return fmt.Errorf("%s: ssl.acme: requires a control node; %s. Or set ssl.cert_file and ssl.key_file",
+			return fmt.Errorf("%s: ssl.acme: requires a control node; %s. Alternatively, set ssl.cert_file and ssl.key_file",
 				file, singleMachineACME)
 		}
 		logger.Warn(file.String() + ": ssl.acme: ignored on a standalone node; " + singleMachineACME)

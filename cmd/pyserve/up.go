@@ -164,7 +164,7 @@ func (u *up) start(ctx context.Context) error {
 	return u.apply(ctx, control.Document{Data: document, Files: files})
 }
 
-// document returns the given config file, or the demo config.
+// document returns the config file specified on the command line, or the demo config if there is none.
 func (u *up) document() (document []byte, files map[string][]byte, err error) {
 	if !u.options.config.isSet() {
 		return u.startDemo()
@@ -195,9 +195,9 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 // directory.
 const dataDirMarker = "made-by-pyserve-up"
 
-// claimDataDir creates the data directory or reuses one from an earlier run. The default directory is deleted on
-// exit. If it already existed, it may belong to a running cluster, so it is deleted only if this run's control
-// node started.
+// claimDataDir creates the data directory or reuses the directory of an earlier run. The default directory is
+// deleted on exit. A directory that already existed may belong to a running cluster, so it is deleted only if
+// this run's control node started.
 func (u *up) claimDataDir() error {
 	dir := u.options.dataDir
 	entries, err := os.ReadDir(dir)

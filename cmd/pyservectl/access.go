@@ -32,11 +32,11 @@ func (s *settings) withAccessContext(ctx context.Context, cmd *cobra.Command, ru
 	return run(c.Access())
 }
 
-// revocationAttempt bounds one revocation attempt when other control nodes are available.
+// revocationAttempt is the timeout for one revocation attempt when other control nodes are available.
 const revocationAttempt = 10 * time.Second
 
-// revoke makes a revocation call. Revocations are idempotent, so it fails over to other control nodes until
-// --timeout expires. repeated tells run that an earlier attempt may have succeeded.
+// revoke makes a revocation call. Revocations are idempotent, so revoke fails over to other control nodes until
+// --timeout expires. The run callback's repeated argument is set if an earlier attempt may have succeeded.
 func (s *settings) revoke(
 	cmd *cobra.Command, run func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error,
 ) error {
@@ -94,7 +94,7 @@ func restrictToOwner(out io.Writer) error {
 
 // lostSecret returns the error for a token or context that was created, and is valid, but could not be printed.
 func lostSecret(kind, name string, cause error) error {
-	return fmt.Errorf("%s %s was created, but cannot be written: %w; to revoke it, run: pyservectl %[1]s revoke %[2]s",
+	return fmt.Errorf("%s %s was created, but cannot be printed: %w; to revoke it, run: pyservectl %[1]s revoke %[2]s",
 		kind, output.Printable(name), cause)
 }
 

@@ -51,7 +51,7 @@ func (r rotation[S]) command(s *settings, name, short string, rotate *cobra.Comm
 	return group(name, short, rotate.Example, rotate, status)
 }
 
-// show makes one call and prints the state that it returns.
+// show invokes call once and prints the rotation state that it returns.
 func (r rotation[S]) show(
 	ctx context.Context, cmd *cobra.Command, c operatorv1.AccessClient, call func(context.Context,
 		operatorv1.AccessClient) (S, error),

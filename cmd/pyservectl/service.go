@@ -107,7 +107,8 @@ connected node has confirmed the switch. Keep the old members running in either 
 	return cmd
 }
 
-// checkMembers validates NAME HOST:PORT... and canonicalizes the addresses.
+// checkMembers validates command arguments of the form "NAME HOST:PORT..." and canonicalizes the addresses in
+// place.
 func checkMembers(_ *cobra.Command, args []string) error {
 	err := endpointlist.CheckService(args[0])
 	for i := 1; i < len(args) && err == nil; i++ {

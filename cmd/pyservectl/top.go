@@ -71,7 +71,8 @@ func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 	})
 }
 
-// compareSamples prints the rates between two samples, once or until interrupted.
+// compareSamples prints the traffic rates computed from consecutive samples, once or repeatedly until
+// interrupted.
 func (s *settings) compareSamples(cmd *cobra.Command, c *client.Conn, o topFlags, first *bool) error {
 	sample := func() (map[string]*operatorv1.NodeSample, error) {
 		ctx, cancel := s.dialer.WithTimeout(cmd.Context())

@@ -148,7 +148,8 @@ func (k *jwk) parse() (TokenKey, error) {
 
 func coordinateSize(c elliptic.Curve) int { return (c.Params().BitSize + 7) / 8 }
 
-// number decodes an unsigned big-endian integer, or returns nil.
+// number decodes a base64url-encoded unsigned big-endian integer. It returns nil if the value is invalid, empty
+// or too large.
 func number(text string) *big.Int {
 	data, err := decode(text)
 	if err != nil || len(data) == 0 || len(data) > maxRSABits/8+1 {

@@ -35,9 +35,9 @@ func (b PEMBlock) PEM() *pem.Block { return &pem.Block{Type: b.Kind, Bytes: b.DE
 
 const pemBegin, pemEnd, pemDashes = "-----BEGIN ", "-----END ", "-----"
 
-// ParsePEM parses a PEM file, or a single DER certificate or key. encoding/pem silently skips blocks that
-// follow a byte order mark, lack a final newline or are truncated. ParsePEM accepts the first two and reports
-// the third.
+// ParsePEM parses a PEM file, or a single DER certificate or key. encoding/pem silently skips blocks that follow
+// a byte order mark, lack a final newline or are truncated. ParsePEM accepts a byte order mark and a missing
+// final newline, and reports truncated blocks.
 func ParsePEM(data []byte) []PEMBlock {
 	text, found := cleanPEM(data), false
 	var blocks []PEMBlock

@@ -71,7 +71,7 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 // Len returns the number of users.
 func (u *Users) Len() int { return len(u.entries) }
 
-// Text returns the normalized file.
+// Text returns the users file in normalized form, with one name:hash line per user.
 func (u *Users) Text() []byte {
 	var out []byte
 	for _, e := range u.entries {

@@ -106,7 +106,8 @@ func detail[V comparable](first bool, name string, a, b V) []string {
 	return nil
 }
 
-// detailUnless is like detail, but returns nil if the object is new and has the default value.
+// detailUnless is like detail, but returns nil if the object is new (first is set) and b equals the default
+// value, initial.
 func detailUnless[V comparable](initial V, first bool, name string, a, b V) []string {
 	if first && b == initial {
 		return nil
@@ -114,7 +115,7 @@ func detailUnless[V comparable](initial V, first bool, name string, a, b V) []st
 	return detail(first, name, a, b)
 }
 
-// setDetails lists additions, then removals.
+// setDetails lists the elements added to a set, then the elements removed from it.
 func setDetails(name string, a, b []string) []string {
 	var details []string
 	compare := func(sign string, these, others []string) {

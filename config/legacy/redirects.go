@@ -63,7 +63,7 @@ func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
 			r.Warnf(at, "has no effect: %s is not a valid redirect target: expected a URL or a path without spaces",
 				visible.Quote(child.Node.Value))
 		case len(*into) == maxRedirections:
-			r.Warnf(at, "has no effect: too many redirects (limit %d); define the rest as routes with redirect",
+			r.Warnf(at, "has no effect: too many redirects (limit %d); define the rest as redirect routes",
 				maxRedirections)
 			return
 		default:

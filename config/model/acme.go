@@ -23,7 +23,8 @@ const (
 // privateSuffixes are reserved or private-use suffixes, which no public CA can validate.
 var privateSuffixes = []string{
 	"localhost", "local", "internal", "home.arpa", "test", "example", "invalid", "onion",
-	// The above are reserved by RFCs 6761, 6762, 7686 and 8375 and by ICANN; the rest are conventional.
+	// The suffixes above are reserved by RFCs 6761, 6762, 7686 and 8375 and by ICANN; those below are private by
+	// convention.
 	"lan", "home", "corp", "mail", "intranet", "private", "localdomain",
 }
 

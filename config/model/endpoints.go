@@ -67,9 +67,9 @@ func CheckServiceName(name string) error {
 	return nil
 }
 
-// ReportedAddress returns the address under which nodes report a backend in the given part of a route. In a
-// traffic split, the address includes the tags or port from DiscoveryKey, since the parts may differ in nothing
-// else.
+// ReportedAddress returns the address under which nodes report a backend. part is the 1-based index of the
+// route's split entry, or 0 if there is no split. In a traffic split, the address includes the tags or port from
+// DiscoveryKey, since the entries may be otherwise identical.
 func ReportedAddress(b *resourcev1.Backend, part int) string {
 	if key := DiscoveryKey(b); key != "" && part > 0 {
 		return key

@@ -81,7 +81,8 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.ErrorPage.text":   keyOfMessage,
 }
 
-// keyOfMessage marks a field that shares the key of its enclosing message.
+// keyOfMessage marks a protobuf field that has no config key of its own and uses the key of its enclosing
+// message.
 const keyOfMessage = "."
 
 // knownMessage indexes a message's known fields by number. It works on encoded resources because reflection

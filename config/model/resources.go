@@ -145,7 +145,7 @@ func FilesOf(route *resourcev1.Route) []string {
 // SocketScheme is the prefix of a Unix socket address.
 const SocketScheme = "unix:"
 
-// MaxParts is the maximum number of parts in a split.
+// MaxParts is the maximum number of entries in a traffic split.
 const MaxParts = 32
 
 // PoolsOf yields each of a route's pools with the 1-based index of its traffic split entry, or 0 if the route

@@ -112,7 +112,7 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 	variable, known := VariableNames[name]
 	switch group := slices.Contains(groups, name); {
 	case known && group && variable.IsReserved():
-		return TemplatePart{}, fmt.Errorf("{%s} is both a variable and a regex group: rename the group", name)
+		return TemplatePart{}, fmt.Errorf("{%s} is both a variable and a capture group: rename the group", name)
 	case group:
 		return TemplatePart{Variable: VariableGroup, Group: name}, nil
 	case known:

@@ -121,7 +121,8 @@ func (c *Config) Parse(files config.Files, tolerate ...config.Tolerance) (*model
 	return resources, problems
 }
 
-// Path returns the location of a file or directory referenced by Data. It fails if the config may not read it.
+// Path returns the location of a file or directory that the config references. It returns an error if the config
+// is not allowed to read that location.
 func (c *Config) Path(name string) (string, error) {
 	if !filepath.IsAbs(name) {
 		name = filepath.Join(c.dir, name)

@@ -77,7 +77,8 @@ func parseDotenv(text string) (map[string]string, error) {
 	return values, nil
 }
 
-// oddCharacterIn names the first invisible or ASCII-lookalike character in text.
+// oddCharacterIn returns an error message suffix that names the first invisible or ASCII-lookalike character in
+// text, or "" if there is none.
 func oddCharacterIn(text string) string {
 	for _, c := range text {
 		if name, _, ok := yamltext.OddCharacter(c); ok {

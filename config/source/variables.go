@@ -120,7 +120,7 @@ func (l *loader) warnUndeclared() {
 	}
 }
 
-// undeclared returns the advice for an undeclared name.
+// undeclared returns the hint to include in the error for an undeclared variable name.
 func (v *variables) undeclared(name string) string {
 	if guess := visible.Nearest(name, slices.Sorted(maps.Keys(v.declared))); guess != "" {
 		return "did you mean " + guess + "?"
@@ -188,7 +188,7 @@ var reference = regexp.MustCompile(`\$?\$\{[A-Z][A-Z0-9_]*(?::?[-?=+][^{}]*)?\}`
 
 func isUnescaped(reference string) bool { return !strings.HasPrefix(reference, "$$") }
 
-// substitute returns the text of a scalar with its variables replaced. Values are not scanned again.
+// substitute returns the text of a scalar with its variables expanded. Expansion is not recursive.
 func (l *loader) substitute(v syntax.Value) (text string, ok bool) {
 	node := v.Node
 	if !l.variables.enabled || !strings.Contains(node.Value, "${") {

@@ -61,7 +61,7 @@ func UnreadableMessage(name string, err error) string {
 		"(the value is not shown, because it may be a secret)", err)
 }
 
-// IsFileKey reports whether a value's key expects a file path.
+// IsFileKey reports whether l is the value of a config key that expects a file path.
 func IsFileKey(l Located) bool {
 	s := l.Where().Step
 	return s != nil && (s.Key == "file" || s.Key == "source" || strings.HasSuffix(s.Key, "_file") ||

@@ -18,7 +18,7 @@ var Placeholder = regexp.MustCompile(`\$\{[A-Za-z_][^{}]*\}|\{\{-?\s*[.$A-Za-z_]
 
 var bracedVariable = regexp.MustCompile(`^\{(\$|env\.)[A-Za-z_][A-Za-z0-9_:]*\}$`)
 
-// bareVariable matches placeholders that could also be passwords.
+// bareVariable matches unbraced placeholders such as $NAME or %NAME%, which could also be literal passwords.
 var bareVariable = regexp.MustCompile(`^[$%@]\w+[%@]?$`)
 
 var braceVariable = regexp.MustCompile(`^\$\{[a-z_]+\}$`)
@@ -124,7 +124,7 @@ func explainControls(text string) string {
 		" are control characters: use single quotes"
 }
 
-// oddKey explains an unexpected character in a key, or returns "".
+// oddKey returns an error message if the config key name contains an unexpected character, or "" otherwise.
 func oddKey(name string) string {
 	for i, c := range name {
 		odd, plain, ok := yamltext.OddCharacter(c)

@@ -30,7 +30,7 @@ type Address struct {
 // HostOnly formats the address as a suggested value for a config key that takes only a host.
 func (a Address) HostOnly() string { return a.Host }
 
-// HostAndPort formats the address for a section with host and port keys.
+// HostAndPort formats the address as separate host and port config keys, for use in a hint.
 func (a Address) HostAndPort() string {
 	if a.Port == "" {
 		return "host: " + a.Host

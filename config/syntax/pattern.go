@@ -12,7 +12,8 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// PlainPrefix returns the prefix equivalent to "/api/*" or "/api/**".
+// PlainPrefix converts a trailing-wildcard pattern such as "/api/*" or "/api/**" to the equivalent path prefix.
+// It reports false if text is not such a pattern.
 func PlainPrefix(text string) (string, bool) {
 	rest, ok := strings.CutSuffix(strings.TrimSuffix(text, "*"), "*")
 	if text == "*" || !ok && strings.HasSuffix(text, "/*") {
@@ -49,8 +50,8 @@ var (
 	choices = regexp.MustCompile(`\{([^{},/]*(?:,[^{},/]*)+)\}`)
 )
 
-// PatternAdvice suggests a replacement for a path that looks like a pattern, or returns "". regex formats a
-// regex in the current section's syntax.
+// PatternAdvice suggests a replacement for a path that looks like a pattern, or returns "". The regex callback
+// formats a regex in the syntax of the current config section.
 func PatternAdvice(text string, regex func(string) string) string {
 	if isPlainPath(text) {
 		return ""

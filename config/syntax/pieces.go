@@ -70,7 +70,8 @@ func parseAhead(pieces *yamltext.Pieces) <-chan piece {
 	return result
 }
 
-// checkPiece reports whether [CheckTree] would accept the routes and the node count is well below maxNodes.
+// checkPiece reports whether [CheckTree] would accept a chunk of routes and whether the total node count so far
+// is at most half of maxNodes.
 func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
 	c := treeCheck{r: &Reader{}, anchored: make(map[*yaml.Node]extent), externalAnchors: true}
 	for _, node := range nodes {

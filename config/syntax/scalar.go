@@ -156,7 +156,7 @@ func isRangeError(err error) bool { return errors.Is(err, strconv.ErrRange) }
 
 func (r *Reader) Port(v Value) (uint32, bool) { return r.Uint32(v, 1, 65535) }
 
-// Duration reads a duration with its unit, within bounds.
+// Duration reads a duration with a unit, such as "5s", and validates that it is between least and most.
 func (r *Reader) Duration(v Value, least, most time.Duration) (time.Duration, bool) {
 	if r.RecordsShape(v, func() Shape { return durationShape(least) }) {
 		return 0, false

@@ -59,7 +59,8 @@ func acceptedShape(r *Reader, read func(v Value)) Shape {
 	return s.shape()
 }
 
-// probes returns a string, a number and a boolean, and mappings and lists of them, nested up to depth.
+// probes returns sample YAML nodes: a string, a number, a boolean, and mappings and lists of these values,
+// nested up to depth levels.
 func probes(depth int) []*yaml.Node {
 	scalar := func(tag, text string) *yaml.Node {
 		return &yaml.Node{Kind: yaml.ScalarNode, Tag: tag, Value: text, Line: 1}

@@ -100,8 +100,8 @@ func (s *Section[D, T]) ReadValid(d D, v Value, into *T) bool {
 	return s.Read(d, v, into) && d.base().ErrorCount() == before
 }
 
-// index returns the index of a key, or -1. It accepts true for the key on, because YAML 1.1 tools such as
-// PyYAML rewrite it that way.
+// index returns the index of the named key in s.Keys, or -1. It treats a key named "true" as "on", because YAML
+// 1.1 tools such as PyYAML rewrite "on" that way.
 func (s *Section[D, T]) index(v Value, name string) int {
 	i := slices.IndexFunc(s.Keys, func(k Key[D, T]) bool { return k.Name == name })
 	if i < 0 && strings.EqualFold(name, "true") && !v.Has("on") {

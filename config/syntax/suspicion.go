@@ -36,8 +36,9 @@ func (r *Reader) ReportSuspicions() {
 	}
 }
 
-// Unmatchedf reports a path or condition that probably misses the intended requests. It is a warning, but an
-// error in a route with auth or ip, because other routes would serve those requests unrestricted.
+// Unmatchedf reports a path or condition that probably does not match the intended requests. This is normally a
+// warning. In a route with the auth or ip option it is an error, because other routes would serve those requests
+// without the restriction.
 func (r *Reader) Unmatchedf(l Located, format string, args ...any) {
 	r.Problemf(!r.Guarded || r.Tolerates(AcceptedBefore), l, format, args...)
 }

@@ -40,8 +40,9 @@ var sectionKey = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extension
 // NotAConfig is the problem for an unrelated file. It does not quote the file, which may contain secrets.
 var NotAConfig = Problem{Line: 1, Message: "not a PyServe config: add a server section"}
 
-// WithoutContent returns only [NotAConfig] if a syntax error quotes the input and the input does not look like a
-// config. This avoids printing a secret file that was passed by mistake.
+// WithoutContent replaces problems with the single problem [NotAConfig] if a syntax error quotes the input and
+// the input does not look like a config. This avoids printing the content of a secret file that was passed by
+// mistake.
 func WithoutContent(text []byte, problems Problems) Problems {
 	quotes := func(p Problem) bool { return strings.Contains(p.Message, `"`) }
 	if readable, _ := yamltext.DecodeUTF16(text); !slices.ContainsFunc(problems, quotes) ||

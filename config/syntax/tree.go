@@ -74,7 +74,7 @@ func stepTo(node *yaml.Node, child int) (step, bool) {
 	return step{}, false
 }
 
-// node checks a node at the given depth, and its children.
+// node recursively checks a YAML node at the given depth.
 func (c *treeCheck) node(node *yaml.Node, depth int) extent {
 	if node.Kind == yaml.AliasNode {
 		return c.alias(node, depth)

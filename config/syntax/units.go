@@ -28,7 +28,7 @@ const (
 
 var timePart = regexp.MustCompile(`^` + timeNumber + ` *(µs|[A-Za-z]+) *`)
 
-// parseTime parses "1m30s" or "1 minute 30 seconds".
+// parseTime parses a duration such as "1m30s" or "1 minute 30 seconds".
 func parseTime(text string) (time.Duration, bool) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, true

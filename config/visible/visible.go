@@ -11,7 +11,8 @@ import (
 	"unicode/utf8"
 )
 
-// Text escapes deceptive characters as \x9b or \u202e. It preserves line breaks and tabs.
+// Text replaces deceptive characters with escape sequences such as \x9b or \u202e. It preserves line breaks and
+// tabs.
 func Text(text string) string { return escape(text, escapeText) }
 
 // Short is like Text, but truncates to limit bytes and adds an ellipsis.

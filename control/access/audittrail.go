@@ -90,11 +90,12 @@ type refusalLimiter struct {
 	buckets map[string]bucket
 }
 
-// bucket leaks one call every refusalInterval.
+// bucket is a leaky bucket rate limiter that drains by one call every refusalInterval.
 type bucket struct {
 	level float64
 	at    time.Time
-	// omitted counts the unrecorded rejections; last is the most recent of them.
+	// omitted counts the rejected calls that were not recorded in the audit trail; last is the most recent such
+	// call.
 	omitted int
 	last    *audit.Entry
 }

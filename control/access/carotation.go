@@ -55,7 +55,7 @@ func (a *CARotation) OnRemoved(call func()) {
 	a.onRemoved = call
 }
 
-// CAStatus is the state of a rotation.
+// CAStatus is the state of a CA rotation.
 type CAStatus struct {
 	// Hash and Old are the hexadecimal SHA-256 hashes of the issuing CA and the outgoing CA, if any.
 	Hash, Old string

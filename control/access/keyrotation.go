@@ -48,13 +48,13 @@ type keyRotation struct {
 	method  string // method name in each step's audit entry
 	failure error  // wrapped by Rotate and Cancel if the key cannot be changed now
 
-	// first returns the initial keys, which are used as long as the stored function returns nil. replace updates
-	// the stored keys.
+	// first returns the initial keys, which are used as long as stored returns nil. stored returns the keys in
+	// the store, and replace updates them.
 	first   func() [][]byte
 	stored  func() *keyring.Ring
 	replace func(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error
-	// public returns the part of a key that members report and that is hashed for display. If nil, it is the
-	// key itself.
+	// public returns the part of a key that members report and that is hashed for display. If public is nil, the
+	// whole key is used.
 	public func(key []byte) []byte
 	// apply installs the stored keys locally. If nil, another goroutine installs them.
 	apply func() error
@@ -113,7 +113,8 @@ func (r *keyRotation) keyID(key []byte) string {
 	return keyring.KeyID(r.published(keyring.Ring{Keys: [][]byte{key}}).Keys[0])
 }
 
-// pending returns the members that have not applied ring, split into blocking and offline members.
+// pending returns the members that have not applied ring. The first result lists the members that block the
+// rotation, and the second lists the offline members.
 func (r *keyRotation) pending(ring keyring.Ring) (pending, away []keyring.Member) {
 	return r.published(ring).Pending(r.members())
 }
@@ -327,7 +328,7 @@ func (r *keyRotation) ringIfStepApplied() *keyring.Ring {
 	return stored
 }
 
-// advance stores the step after ring and reports whether it succeeded.
+// advance stores the key rotation step that follows ring's current step, and reports whether it succeeded.
 func (r *keyRotation) advance(ctx context.Context, ring *keyring.Ring) bool {
 	next, _ := ring.Next(r.options.Now())
 	step := fmt.Sprintf("key %s is in use", r.keyID(next.Keys[0]))

@@ -148,8 +148,8 @@ func (k *ReleaseKeys) Advance(ctx context.Context) {
 	_ = k.Apply() // apply before the next release is signed; ApplyOrLog logs and retries failures
 }
 
-// resign re-signs the active revision with the new key, if necessary. It starts a new epoch, so that nodes
-// receive the new signature and store it with their bundles.
+// resign re-signs the active revision with the new release key, if necessary, and reports whether it succeeded.
+// It starts a new epoch, so that nodes receive the new signature and store it with their bundles.
 func (k *ReleaseKeys) resign(ctx context.Context) bool {
 	active := k.store.Active()
 	if active == nil {

@@ -65,8 +65,8 @@ func (k *SealKeys) rotating() bool {
 		slices.ContainsFunc(pending, func(m keyring.Member) bool { return m.Connected && m.Digest != nil })
 }
 
-// CheckJoin returns [ErrSealKey] during a rotation, when a joining control node would miss the next step or
-// receive data encrypted with the old key.
+// CheckJoin returns [ErrSealKey] during a storage encryption key rotation, because a joining control node would
+// miss the next step or receive data encrypted with the old key.
 func (k *SealKeys) CheckJoin() error {
 	if k.rotating() {
 		return fmt.Errorf("storage encryption key rotation in progress; "+

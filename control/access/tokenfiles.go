@@ -80,7 +80,7 @@ func (t *Tokens) quarantineIfCorrupt(path, id string, invalid error) {
 // DeferFiles postpones EnsureFiles until EnsurePendingFiles is called. Use it if there is no leader yet.
 func (t *Tokens) DeferFiles() { t.filesPending.Store(true) }
 
-// EnsurePendingFiles runs a deferred EnsureFiles once the cluster has a leader.
+// EnsurePendingFiles calls EnsureFiles if DeferFiles postponed it and the replica has caught up with the leader.
 func (t *Tokens) EnsurePendingFiles(ctx context.Context) {
 	if !t.filesPending.Load() || !t.store.Replica.CaughtUp() {
 		return

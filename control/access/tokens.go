@@ -188,8 +188,8 @@ func (t *Tokens) RedeemForNode(ctx context.Context, token string, n store.Node) 
 	return t.store.UseToken(ctx, id, kind, n, store.RequestID{})
 }
 
-// RedeemForControl counts the use of a control token, once per joinID. A retry is accepted even if the token
-// has no uses left, but not if it has expired or excludes the name.
+// RedeemForControl counts one use of a control token per joinID. A retry is accepted even if the token has no
+// uses left, but not if the token has expired or does not allow the control node's name.
 func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Node, joinID []byte) error {
 	join, err := store.ParseRequestID(joinID)
 	if err != nil {

@@ -92,7 +92,8 @@ func (s *eventSender) run() {
 	}
 }
 
-// next dequeues the oldest event. It returns nil if the queue is empty.
+// next dequeues the oldest event. If the queue is empty, it returns nil, and ended reports whether the event
+// stream has ended.
 func (s *eventSender) next() (event *operatorv1.ApplyEvent, ended bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -274,7 +274,7 @@ func (p *DNSPublisher) storeSets(ctx context.Context, key recordKey, stored []by
 	return value, p.o.Store.PutEntry(ctx, key.entry(), value, stored)
 }
 
-// publishedAddresses decodes an entry, which may be nil.
+// publishedAddresses decodes the published address sets from a store entry, which may be nil.
 func publishedAddresses(stored []byte) (sets [][]netip.Addr, err error) {
 	m := &storev1.PublishedAddresses{}
 	if err := proto.Unmarshal(stored, m); err != nil {

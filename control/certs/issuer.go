@@ -37,8 +37,8 @@ type revisionSettings struct {
 	settings acme.Settings
 }
 
-// NewIssuer returns an idle issuer. Before requesting validation of a name, the issuer waits for delivery to
-// send the challenge to the nodes and for publisher to update the name's DNS records.
+// NewIssuer returns an idle issuer. Before requesting validation of a name, the issuer waits until the challenge
+// has reached the nodes through delivery, and until publisher has updated the name's DNS records.
 func NewIssuer(o Options, delivery *nodes.Delivery, publisher *DNSPublisher) *Issuer {
 	i := &Issuer{o: o}
 	i.engine = acme.New(acme.Options{

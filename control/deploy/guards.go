@@ -58,7 +58,8 @@ func (r *Revisions) changesRemovalLimit(next *model.Resources) bool {
 	return err == nil && !reflect.DeepEqual(active.Guards.MaxRemovedPercent, next.Guards.MaxRemovedPercent)
 }
 
-// removalRefusal returns a rejection reason if an apply removes more routes than max_removed_percent allows, or "".
+// removalRefusal returns the reason for rejecting an apply that removes more routes than max_removed_percent
+// allows. It returns "" if the apply is within the limit.
 func (r *Rollouts) removalRefusal(
 	next nextRevision, changes []*operatorv1.Change, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) string {

@@ -66,7 +66,7 @@ type OutOfService struct {
 	draining  sync.Mutex // held from checking a drain until it is stored, so concurrent drains cannot empty a route
 }
 
-// NewOutOfService returns an OutOfService. backends lists the backends with their reported states.
+// NewOutOfService returns an OutOfService. The backends callback lists all backends with their reported states.
 func NewOutOfService(
 	o Options, r *Revisions, w *waves.Tracker, backends func() ([]*operatorv1.BackendSummary, error),
 ) *OutOfService {
@@ -128,13 +128,13 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	for _, row := range rows { // in display order
 		if route := row.GetRoute(); routes[route] && !works[route] && !force {
 			return fmt.Errorf("cannot drain backend %s: %s has no other working backend, "+
-				"so its requests would get 503: %w", address, route, ErrLastBackend)
+				"so its requests would fail with 503: %w", address, route, ErrLastBackend)
 		}
 	}
 	return nil
 }
 
-// keepsWorking reports whether any backend would still accept requests if address were drained.
+// keepsWorking reports whether the backend in row would still accept requests if address were drained.
 func keepsWorking(row *operatorv1.BackendSummary, isDrained func(address string) bool, address string) bool {
 	works := func(own, state string) bool {
 		return own != address && !isDrained(own) && (state == "healthy" || state == "unknown")
@@ -272,8 +272,8 @@ func hasRoute(revision *store.Snapshot, name string) bool {
 	return ok
 }
 
-// storedMaintenance returns the unexpired entries, including those for routes that are not in the active
-// config.
+// storedMaintenance returns the unexpired maintenance entries, including entries for routes that are not in the
+// active config.
 func (o *OutOfService) storedMaintenance() (all []*fleetv1.Maintenance) {
 	for _, e := range o.store.Entries(MaintenancePrefix) {
 		m := &fleetv1.Maintenance{}

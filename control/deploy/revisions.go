@@ -33,8 +33,8 @@ type Revisions struct {
 	teams     teams.Registry
 	addresses func() *teams.Cluster
 	decoded   atomic.Pointer[decodedRevision] // cached active revision
-	// unrestricted is the revision that was active at startup if it lacks access restrictions specified in
-	// its config, and nil otherwise.
+	// unrestricted is the revision that was active at startup, if that revision lacks access restrictions that
+	// its config specifies. Otherwise unrestricted is nil.
 	unrestricted atomic.Pointer[store.Snapshot]
 }
 

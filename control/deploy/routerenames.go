@@ -130,8 +130,8 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resource
 	return slices.DeleteFunc(obsolete, func(name string) bool { return needed[name] }), nil
 }
 
-// checkWaves rejects a wave rollout of next if the name of a route in maintenance would refer to a different
-// route on some nodes.
+// checkWaves rejects a wave rollout of next if a route is in maintenance and its name would refer to different
+// routes on different nodes during the rollout.
 func (o *OutOfService) checkWaves(next *model.Resources) error {
 	closed, err := o.closedRoutes(next)
 	for _, c := range closed {

@@ -40,8 +40,8 @@ func (c *controlSecrets) keep(ctx context.Context, secrets map[[sha256.Size]byte
 	return nil
 }
 
-// put updates an entry if its value differs. It writes no audit entry, because the apply records one with its
-// revision.
+// put updates a store entry if its value differs. It writes no audit entry, because the apply operation records
+// an audit entry with its revision.
 func (c *controlSecrets) put(ctx context.Context, key string, m *storev1.Secret, stored []byte) error {
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil || bytes.Equal(value, stored) {

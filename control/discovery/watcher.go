@@ -171,7 +171,7 @@ func (w *Watcher) change(key string, watch *watch, edit func() bool) {
 	}
 }
 
-// fail records an error and reports whether it is new.
+// fail records err and reports whether it differs from the previous error.
 func (watch *watch) fail(err error) bool {
 	old := watch.list.Err
 	if old == nil {

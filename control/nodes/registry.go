@@ -118,7 +118,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 			"or use a token from pyservectl token create --replace; "+
 			"otherwise use a different --name", name, ErrNameReserved, name)
 	}
-	// Skip registered nodes, whose names may predate this check.
+	// Skip the similar-name check for registered nodes, whose names may predate it.
 	if _, known := n.store.Node(name); !known {
 		if other := n.store.SimilarNodeName(name); other != "" {
 			return nil, fmt.Errorf("%q: node %q already exists: %w", name, other, ErrSimilarName)

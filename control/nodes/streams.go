@@ -20,7 +20,8 @@ func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	if err := n.awaitRegistered(stream.Context(), peer); err != nil {
 		return err
 	}
-	// Add only registered nodes, because EndRevokedStreams would close any other stream.
+	// Add the stream only once the node is registered, because EndRevokedStreams closes the streams of
+	// unregistered nodes.
 	ctx, end := n.streams.Add(stream.Context(), peer)
 	defer end()
 	if err := n.CheckRegistered(peer); err != nil { // revoked before the stream was added
@@ -87,7 +88,7 @@ func (n *Registry) EndStreamsIfStalled() {
 	}
 }
 
-// setLeft persists whether a node left gracefully, and returns false if it cannot. The flag only affects
+// setLeft persists whether a node left gracefully, and reports whether it succeeded. The flag only affects
 // status after a restart, so a failed write does not keep the node from connecting.
 func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) bool {
 	if !n.store.IsLeader() {

@@ -35,8 +35,8 @@ func (l *Lock) Acquire(ctx context.Context) (release func(), err error) {
 	return l.take(ctx)
 }
 
-// wait adds more to the waiter count. If the resulting count is positive, it cancels any dry run that holds the
-// lock.
+// wait adjusts the waiter count by the given delta. If the resulting count is positive, it cancels any dry run
+// that holds the lock.
 func (l *Lock) wait(more int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -47,7 +47,7 @@ type Member struct {
 	Endpoint string
 }
 
-// GossipStates returns the state of each member by name. members may be nil.
+// GossipStates returns the gossip state of each member, keyed by member name. members may be nil.
 func GossipStates(members func() []Member) map[string]string {
 	states := map[string]string{}
 	if members != nil {

@@ -75,7 +75,8 @@ func selectNew(list *site.Manifest, seen map[site.Sum]bool) site.Selection {
 	})
 }
 
-// ReadArchive stores an archive's sites. They are garbage collected unless a restored revision uses them.
+// ReadArchive stores the sites of a backup archive. The sites are garbage collected unless a restored revision
+// uses them.
 func (m *Manager) ReadArchive(from io.Reader) error {
 	r, read := bufio.NewReader(from), map[site.Sum]bool{}
 	for {

@@ -76,7 +76,7 @@ func (q *Queries) ExplainBackend(
 		return nil, err
 	}
 	if result.GetVerdicts() == nil {
-		return nil, fmt.Errorf("node %s %w: the node's version does not support it", name, nodes.ErrCommandFailed)
+		return nil, fmt.Errorf("node %s %w: the node's version does not support this command", name, nodes.ErrCommandFailed)
 	}
 	return &operatorv1.ExplainBackendResponse{
 		Node: name, Revision: result.GetRevision(), Backends: result.GetVerdicts().GetEvidence(),

@@ -40,7 +40,8 @@ func (e *archiveError) Error() string {
 
 func (e *archiveError) Unwrap() error { return e.err }
 
-// put returns a copy of v whose content is in a file. It returns v itself if v is small or the write fails.
+// put writes v's content to an archive file and returns a copy of v that refers to the file. It returns v itself
+// if v is small or already archived, or if the write fails.
 func (a *archive) put(v *version) *version {
 	if a == nil || v.file != nil || v.heapBytes() < minArchivedBytes {
 		return v

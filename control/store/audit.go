@@ -18,8 +18,8 @@ func auditToProto(e *audit.Entry) *storev1.AuditEntry {
 	}
 }
 
-// auditFrom decodes an entry. Hashes in a command are ignored, because they depend on the position in the
-// log.
+// auditFrom decodes an audit entry. When the entry comes from a command, its hashes are ignored, because they
+// depend on the entry's position in the audit trail.
 func auditFrom(m *storev1.AuditEntry) (e audit.Entry, err error) {
 	e = audit.Entry{
 		Sequence: m.GetSequence(), Actor: m.GetActor(), Role: m.GetRole(), Address: m.GetAddress(),

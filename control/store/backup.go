@@ -35,7 +35,7 @@ const (
 	maxHeader     = 4 << 10
 )
 
-// Errors for a rejected backup. The store is unchanged.
+// Errors returned when a backup is rejected. In each case the store is unchanged.
 var (
 	// ErrInvalidBackup means that a file is corrupt or not a backup.
 	ErrInvalidBackup = errors.New("invalid backup")

@@ -41,7 +41,7 @@ type Removals struct {
 	Count uint64
 }
 
-// Removals returns the removal summary for an entry kind, which is the first element of a key.
+// Removals returns the removal summary for an entry kind. The kind is the first path element of an entry's key.
 func (s EntrySet) Removals(kind string) Removals { return s.removals[kind] }
 
 // LastChange returns the sequence number of an entry's latest change. For a missing entry, it returns the

@@ -40,7 +40,7 @@ var routine = []string{
 	"appendEntries rejected, sending older logs",
 	"unable to get address for server, using fallback address",
 	"not part of stable configuration, aborting election",
-	// Repeated while the leader has not yet reached a restarted peer, whose address may have changed.
+	// Raft logs this repeatedly until the leader reaches a restarted peer, whose address may have changed.
 	"rejecting pre-vote request since we have a leader",
 }
 

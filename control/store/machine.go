@@ -205,7 +205,7 @@ func (m *machine) recordedServers() map[string]Server {
 	return known
 }
 
-// setMoved overrides the record of a known server.
+// setMoved overrides the stored record of a known server with current, after the server has changed its address.
 func (m *machine) setMoved(current Server) {
 	m.mu.Lock()
 	record, known := m.recordedServers()[current.ID]

@@ -138,7 +138,8 @@ func hashFrom(raw []byte) ([32]byte, error) {
 	return [32]byte(raw), nil
 }
 
-// timeFrom rejects times that cannot be re-encoded, because everything in a command must fit in a snapshot.
+// timeFrom converts m to a time.Time. It rejects times that cannot be re-encoded, because everything in a
+// command must also be encodable in a snapshot.
 func timeFrom(m *timestamppb.Timestamp) (time.Time, error) {
 	if err := m.CheckValid(); err != nil {
 		return time.Time{}, fmt.Errorf("invalid time: %w", err)

@@ -191,7 +191,7 @@ func (r *snapshotReader) resource(m *storev1.ResourceReference) error {
 
 func (r *snapshotReader) active(m *storev1.ActiveRevision) error {
 	if r.state.active != nil {
-		return errors.New("corrupt snapshot: two active revisions")
+		return errors.New("corrupt snapshot: multiple active revisions")
 	}
 	revision, err := revisionFrom(m.GetRevision())
 	if err != nil {

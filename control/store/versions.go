@@ -120,8 +120,8 @@ func (r *Replica) checkVersion(version uint32) error {
 		ErrTooOld, strings.Join(old, ", "))}
 }
 
-// ReportedVersion returns a control node's highest command version, given the value it reported. A value of
-// zero means that it did not report a version.
+// ReportedVersion returns a control node's highest supported command version, given the value that the control
+// node reported. If reported is zero, meaning no version was reported, it returns releasedVersion.
 func ReportedVersion(reported uint32) uint32 {
 	if reported == 0 {
 		return releasedVersion

@@ -23,7 +23,7 @@ type Cluster struct {
 // AddListener adds a host:port at which nodes accept clients. Either part may be empty.
 func (c *Cluster) AddListener(address string) { c.add(&c.listeners, address) }
 
-// AddManagement adds a gRPC, Raft, gossip or admin address. Either part may be empty.
+// AddManagement adds a gRPC, Raft, gossip or admin address. The host or the port may be empty.
 func (c *Cluster) AddManagement(address string) { c.add(&c.management, address) }
 
 func (c *Cluster) add(ports *map[uint32]bool, address string) {

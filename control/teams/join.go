@@ -167,7 +167,7 @@ func (j *joiner) protect(c *Config, rules []*rule) []*rule {
 	return rules
 }
 
-// derive adds a route for the part of a team's route that needs a different guard.
+// derive adds a derived route for the host and path of a team's route that require different access control.
 func (j *joiner) derive(c *Config, t *rule) {
 	name := partName(t.name, []string{t.host}, t.match, t.path)
 	if j.out.Routes[name] != nil {

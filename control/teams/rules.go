@@ -89,7 +89,8 @@ type ruleIndex map[place][]*rule
 
 func (x ruleIndex) add(r *rule) { x[r.place()] = append(x[r.place()], r) }
 
-// containing yields the rules with exactly this host pattern that match all of r's paths on every listener.
+// containing yields the rules that have exactly the given host pattern and that match all of r's paths on every
+// listener.
 func (x ruleIndex) containing(host string, r *rule) iter.Seq[*rule] {
 	return func(yield func(*rule) bool) {
 		visit := func(match resourcev1.PathMatch, path string) bool {

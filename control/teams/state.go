@@ -12,7 +12,7 @@ import (
 
 // Config is the config of one owner: a team, or the cluster itself. It is immutable once it is part of a State.
 type Config struct {
-	// Team is empty for the cluster's config.
+	// Team is the name of the owning team, or empty for the cluster's config.
 	Team      string
 	Document  []byte
 	Resources *model.Resources
@@ -24,7 +24,8 @@ type Config struct {
 	DefaultAccess *model.DefaultAccess
 }
 
-// regexOrderOffset ranks a team's regexes after the cluster's.
+// regexOrderOffset is added to the order of a team's regex routes, so that they rank after the cluster's regex
+// routes.
 const regexOrderOffset = 1 << 20
 
 // NewConfig returns a team's config. It takes only the routes from parsed, with the pools, files and texts that they
@@ -58,7 +59,7 @@ func NewConfig(team string, document []byte, parsed *model.Resources) *Config {
 	return &Config{Team: team, Document: document, Resources: r}
 }
 
-// poolNames returns the fields of a route that name its pools.
+// poolNames returns pointers to the route's fields that hold pool names.
 func poolNames(route *resourcev1.Route) []*string {
 	if len(route.Split) == 0 {
 		return []*string{&route.Pool}

@@ -54,8 +54,8 @@ func (s State) Document(joined *model.Resources) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte(header), m)
 }
 
-// addChanged copies into to the entries of written, an owner's original resources, that Join replaced or
-// removed.
+// addChanged copies the entries of written that Join replaced or removed into the map to. written holds an
+// owner's original resources.
 func addChanged[M comparable](to, written, joined map[string]M) {
 	for name, m := range written {
 		if joined[name] != m {

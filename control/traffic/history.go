@@ -13,7 +13,7 @@ import (
 // and day series take 23 kB together, and all series take at most 35 MB.
 const maxSeries = 500
 
-// evictAfter is the number of idle steps after which a series can be replaced.
+// evictAfter is the number of time steps without traffic after which a series can be evicted.
 const evictAfter = 30
 
 // minOpenSeconds is the minimum duration that the current, unfinished step must cover before it is reported.
@@ -32,8 +32,8 @@ type history struct {
 	start      uint32 // start of the open step
 	open       period
 
-	// series holds the points of closed steps, oldest first. Idle routes and backends have a point only in
-	// partial steps.
+	// series holds the data points of completed time steps, oldest first. An idle route or backend has a point
+	// only in steps that are marked as partial.
 	series [kinds]map[string][]point
 	// partial records which kinds of series have incomplete data in each closed time step, keyed by the step's
 	// start time.

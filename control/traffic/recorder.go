@@ -158,7 +158,8 @@ func (r *round) addListed(k kind, before, after listing, scale float32) {
 	}
 }
 
-// addEndpoints adds the endpoints present in both samples. Several backends can share an endpoint.
+// addEndpoints adds the traffic counts of the endpoints present in both samples. Several backends can share an
+// endpoint.
 func (r *round) addEndpoints(before, after *fleetv1.Sample, scale float32) {
 	r.partial[endpointKind] = true
 	old := map[[2]string]*fleetv1.Counts{}

@@ -34,7 +34,7 @@ func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback boo
 			"the control node has lost data; run pyservectl restore to start a new epoch",
 			release.GetEpoch(), a.disk.epoch))
 	case isOlder(release, served):
-		return nil, refusal("", fmt.Errorf("the node already serves newer revision %d of the same epoch: "+
+		return nil, refusal("", fmt.Errorf("the node already serves a newer revision (%d) of the same epoch: "+
 			"the control node has lost data; restore a backup to start a new epoch", served.GetRevision()))
 	}
 	if failed := a.disk.trial.failed(); failed != nil && sameRelease(failed, release) {

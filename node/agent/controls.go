@@ -73,7 +73,8 @@ type established struct {
 	foreign atomic.Bool // the last handshake presented an untrusted CA
 }
 
-// connect dials the round's addresses and returns the first connection. It calls failed for each error.
+// connect dials the control node addresses for this round and returns the first connection established. It calls
+// failed for each address that returns an error.
 func (c *controlRound) connect(
 	ctx context.Context, failed func(address string, err error), known ...[]string,
 ) (*established, error) {

@@ -38,7 +38,8 @@ type endpointFile struct {
 	written, touched time.Time
 }
 
-// read returns nil if the file does not exist.
+// read returns the saved endpoint lists and the file's modification time. The lists are nil if the file does not
+// exist.
 func (f *endpointFile) read() (_ *fleetv1.EndpointUpdate, modified time.Time, err error) {
 	info, err := os.Stat(f.path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -73,7 +74,7 @@ func decodeEndpointFile(data []byte) (*fleetv1.EndpointUpdate, error) {
 	return m, nil
 }
 
-// due reports whether the rate limit allows a write.
+// due reports whether the file may be written now, given the limit on write frequency.
 func (f *endpointFile) due(now time.Time) bool {
 	return f.err == nil && f.size < smallEndpointFile || now.Sub(f.written).Abs() >= endpointSaveInterval
 }
@@ -90,7 +91,8 @@ func (f *endpointFile) write(m *fleetv1.EndpointUpdate, now time.Time) {
 	f.err, f.unsaved, f.size = err, err != nil, len(data)
 }
 
-// touch records that the file is current.
+// touch updates the file's modification time, at most once per touchInterval, to record that the endpoint lists
+// are current.
 func (f *endpointFile) touch(now time.Time) {
 	if !f.unsaved && now.Sub(f.touched).Abs() >= touchInterval {
 		f.touched = now

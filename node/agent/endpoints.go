@@ -18,7 +18,8 @@ type endpointState struct {
 	lists   map[string]*endpointlist.List
 	version *fleetv1.EndpointVersion
 	file    endpointFile
-	// current is when the lists were last known to be current, in Unix nanoseconds. It is read without Agent.mu.
+	// current is the time at which the endpoint lists were last known to be up to date, in Unix nanoseconds. It
+	// is read without holding Agent.mu.
 	current atomic.Int64
 }
 

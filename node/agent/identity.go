@@ -125,12 +125,13 @@ func (id *Identity) check() (err error) {
 		return errors.New("invalid CA certificate")
 	}
 	if len(id.ReleaseKey) != 32 || id.Name == "" || id.ClusterID == "" {
-		return errors.New("missing node name, cluster ID or valid release key")
+		return errors.New("missing node name or cluster ID, or invalid release key")
 	}
 	return nil
 }
 
-// keep copies the values that arrive only over the stream (keys, seeds and addresses) from the old identity.
+// keep copies from the old identity the values that arrive only over the control node stream: keys, gossip seeds
+// and control node addresses.
 func (id *Identity) keep(old *Identity) {
 	id.GossipKeys, id.GossipSeeds, id.Controls, id.unknown = old.GossipKeys, old.GossipSeeds, old.Controls, old.unknown
 	id.ReleaseKey, id.releaseKeys = old.ReleaseKey, old.releaseKeys

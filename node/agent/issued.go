@@ -70,8 +70,8 @@ func entriesOf(m *fleetv1.Issued) map[string][]byte {
 	return out
 }
 
-// addIssued handles one part of an update; the last part carries the version. The node then applies and
-// confirms the update immediately, because validation of a challenge may be waiting for it.
+// addIssued handles one part of an Issued update; the last part carries the version. After the last part, the
+// node applies and confirms the update immediately, because an ACME validation may be waiting for it.
 func (s *session) addIssued(m *fleetv1.Issued) error {
 	a := s.agent
 	if s.issued == nil {

@@ -18,8 +18,8 @@ import (
 var errForeignControl = errors.New("control node belongs to another cluster or was reinitialized after data loss; " +
 	"to join that cluster, start the node with that cluster's join token")
 
-// controlCredentials returns the node's TLS credentials. Each handshake sets to.foreign if the peer's CA is
-// untrusted.
+// controlCredentials returns the node's TLS credentials for connecting to a control node. Each handshake sets
+// to.foreign if the control node's CA is untrusted.
 func (a *Agent) controlCredentials(to *established) credentials.TransportCredentials {
 	config := a.identity.Load().tlsConfig(a.options.Now)
 	verify := config.VerifyConnection

@@ -137,7 +137,8 @@ func (a *Agent) controlUnreachable() bool {
 	return !a.replaced && !a.disconnectedSince.IsZero() && a.options.Now().Sub(a.disconnectedSince) >= wait
 }
 
-// poll fetches from some of the peers that claim a newer release.
+// poll fetches a newer release from some of the peers that advertise it. It does so only while the control node
+// is unreachable.
 func (f *peerFollower) poll(ctx context.Context) {
 	a := f.agent
 	now := a.options.Now()
@@ -197,7 +198,7 @@ func (a *Agent) checkReleaseLocked(release *fleetv1.Release) error {
 	return nil
 }
 
-// fetch fetches and activates the peers' newest release, and reports whether it succeeded.
+// fetch downloads and activates the newest release that the peers have, and reports whether it succeeded.
 func (f *peerFollower) fetch(ctx context.Context, nodes []peer.Node) bool {
 	a := f.agent
 	var base *bundle.Bundle

@@ -146,7 +146,7 @@ func (id *Identity) releaseKeysDigest() []byte {
 	return sum[:]
 }
 
-// updateReleaseKeys stores valid release keys in id and reports whether they changed. They are authenticated
+// updateReleaseKeys stores valid release keys in id and reports whether they changed. The keys are authenticated
 // by the control node's TLS certificate, which does not depend on the release key, so a node that missed a
 // rotation learns the new key when it reconnects.
 func (s *session) updateReleaseKeys(id *Identity, keys [][]byte) bool {

@@ -93,7 +93,7 @@ func (s *session) awaitReplacement() error {
 	}
 }
 
-// restart restarts the trial after a pause.
+// restart starts the trial period again after it was paused.
 func (t *trial) restart() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -103,7 +103,7 @@ func (t *trial) restart() {
 	}
 }
 
-// release forgets the trial mark, leaving the copy on disk to the successor process.
+// release clears the in-memory trial mark. The mark on disk is left for the successor process.
 func (t *trial) release() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -283,7 +283,8 @@ func (s *session) execute(command *fleetv1.NodeCommand) error {
 	return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Answer{Answer: result}})
 }
 
-// welcome completes the handshake and resets the backoff.
+// welcome handles the control node's Welcome message, which completes the handshake, and resets the reconnect
+// backoff.
 func (s *session) welcome(ctx context.Context, m *fleetv1.Welcome) error {
 	a := s.agent
 	s.welcomed = a.options.Now()
@@ -382,7 +383,8 @@ func (s *session) renew(ctx context.Context, id *Identity) (bool, error) {
 	}
 	conn := s.conn
 	if s.openedWith != id.CertificatePEM {
-		// The connection uses a superseded certificate, whose CA may no longer be trusted.
+		// Dial again, because the session's connection uses a superseded certificate whose CA may no longer be
+		// trusted.
 		var err error
 		if conn, err = s.agent.dial(s.control); err != nil {
 			return false, err

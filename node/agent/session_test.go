@@ -219,7 +219,7 @@ func TestNodeNeverGoesBackToAnOlderRevision(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	a, b := bundleOf(t, "/a"), bundleOf(t, "/b")
 	w.serve(t, 1, s.sign(1, 5, a), nil, a)
-	checkRefused(t, w.offer(t, 2, s.sign(1, 4, b), nil, b), 2, "", "already serves newer revision 5 of the same epoch")
+	checkRefused(t, w.offer(t, 2, s.sign(1, 4, b), nil, b), 2, "", "already serves a newer revision (5) of the same epoch")
 	if r.revision() != 5 {
 		t.Errorf("serves revision %d", r.revision())
 	}

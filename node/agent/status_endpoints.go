@@ -12,8 +12,8 @@ const (
 	// endpointsPerRow limits the endpoints in one backend status entry, to keep the entry well under
 	// maxStatusBytes.
 	endpointsPerRow = 500
-	// The minimum delay between change reports grows by pausePerEndpoint for each endpoint, from changePause up
-	// to maxChangePause, because each report scans all endpoints.
+	// The minimum delay between endpoint change reports starts at changePause and grows by pausePerEndpoint for
+	// each endpoint, up to maxChangePause, because each report scans all endpoints.
 	pausePerEndpoint, maxChangePause = 100 * time.Microsecond, 2 * time.Second
 )
 

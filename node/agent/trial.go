@@ -181,7 +181,7 @@ func sameRelease(a, b *fleetv1.Release) bool {
 	return a.GetEpoch() == b.GetEpoch() && a.GetRevision() == b.GetRevision() && bytes.Equal(a.GetDigest(), b.GetDigest())
 }
 
-// crashError rejects a release that crashed the process too often.
+// crashError is the error for a release that is rejected because it crashed the process too often.
 type crashError struct{ revision uint64 }
 
 func (e crashError) Error() string {

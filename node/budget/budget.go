@@ -33,7 +33,7 @@ func (u Use) String() string {
 var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85, Requests: 100 - reservePercent}
 
 const (
-	// DefaultCap is the default limit of each use except Requests, in bytes.
+	// DefaultCap is the default limit in bytes for each memory use category except Requests.
 	DefaultCap = 256 << 20
 	// reservePercent is the percentage of the memory budget reserved for requests on low-usage routes, meaning
 	// routes that hold at most a quarter of the reserve. The reserve remains available even when forced claims
@@ -191,7 +191,7 @@ func (c *Claim) Set(o Owner, use Use, size int) {
 	}
 }
 
-// Release returns the memory. It takes no lock if the claim is empty.
+// Release returns the claimed memory to the budget. It takes no lock if the claim is empty.
 func (c *Claim) Release() {
 	if c.size > 0 || c.denied {
 		c.Set(c.owner, c.use, 0)

@@ -57,7 +57,8 @@ type Explainer interface {
 
 // An Inheritor keeps state across revisions.
 type Inheritor interface {
-	// Inherit is called before the first request, with the same option's filter from the route's previous revision.
+	// Inherit is called before the first request. previous is the filter for the same config option in the
+	// route's previous revision.
 	Inherit(previous Filter)
 }
 

@@ -73,7 +73,8 @@ func (h *Header) AddRetryAfter(d time.Duration) {
 	h.Add("Retry-After", strconv.FormatInt(int64((d+time.Second-1)/time.Second), 10))
 }
 
-// AddContentType adds the Content-Type of a body that the proxy generates. Text is UTF-8.
+// AddContentType adds the Content-Type of a body that the proxy generates. It appends charset=utf-8 to text
+// media types.
 func (h *Header) AddContentType(mediaType string) {
 	if strings.HasPrefix(mediaType, "text/") {
 		mediaType += "; charset=utf-8"

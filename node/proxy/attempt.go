@@ -290,7 +290,7 @@ func (fw *forwarder) endBackend(fine bool) {
 	fw.attempt.conn = nil
 }
 
-// buildHead writes the request head for b to out.
+// buildHead builds the request head for the backend b in fw.out.
 func (fw *forwarder) buildHead(b *upstream.Backend) error {
 	out, err := fw.translate.appendRequestHead(fw.out[:0], b)
 	if err == nil {

@@ -4,7 +4,7 @@ import "github.com/pyserve/pyserve/node/wire/http1"
 
 // Buffer sizes in bytes.
 const (
-	// ClientBufferSize holds a typical request head and the start of its body.
+	// ClientBufferSize is the size of a buffer that holds a typical request head and the start of its body.
 	ClientBufferSize = 32 << 10
 	// backendBufferSize is the size of the buffer for backend responses, including http1.Headroom.
 	backendBufferSize = 36 << 10

@@ -21,7 +21,7 @@ const (
 	connectionsPerAttempt = 4
 )
 
-// declines tracks how often a request was declined.
+// declines tracks how many times backends have declined a request.
 type declines struct {
 	count    int
 	attempts int   // number of declined attempts

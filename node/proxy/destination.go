@@ -67,7 +67,7 @@ type Comparison struct {
 	effects map[[2]*Route]Effect // cached effects, ignoring access control
 }
 
-// Effect returns the change's effect on the request.
+// Effect returns the effect of the config change on the sampled request k, given its old and new destinations.
 func (c *Comparison) Effect(k *recentrequests.Key, old, new Destination) Effect {
 	switch {
 	case old.unsure || new.unsure:
@@ -99,8 +99,9 @@ func (c *Comparison) Effect(k *recentrequests.Key, old, new Destination) Effect 
 	return effect
 }
 
-// admits returns Unchanged if the route's access control treats the request the same way as the old route
-// did. old may be nil.
+// admits returns Unchanged if r has no access control or the same access control as old, which may be nil.
+// Otherwise it returns Refused if the sampled request definitely lacks the required credentials, or else
+// Undecided.
 func (r *Route) admits(k *recentrequests.Key, old *Route) Effect {
 	if r.access == (Access{}) || old != nil && r.access.equal(&old.access) {
 		return Unchanged

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// maxDetached limits the number of requests running without a client.
+	// maxDetached limits the number of background requests, which run without a client.
 	maxDetached = 256
 	// detachedTimeout is the timeout for a detached request on a route without timeouts.request. Such a request
 	// has no client to cancel it.
@@ -30,7 +30,7 @@ type detachedSet struct {
 	stopped bool
 }
 
-// start calls run in a new goroutine, unless the set is full or stopped.
+// start calls run in a new goroutine and returns true. It returns false if the set is full or stopped.
 func (d *detachedSet) start(run func(*deadline.Sweeper)) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -50,7 +50,7 @@ type Downstream interface {
 	// StartTunnel sends the backend's 101 and hands both connections to a tunnel.
 	StartTunnel(*Response) *Failure
 	// ContinueUpload is called after SendResponse if the client is still sending its body. It returns the
-	// per-read timeout, and whether to forward the rest to the backend.
+	// per-read timeout, and reports whether to forward the rest of the body to the backend.
 	ContinueUpload() (timeout time.Duration, ok bool)
 	// FlushHeld sends the withheld end of the response if the upload has stalled or last is set, because some
 	// clients send nothing until they have received the whole response. It is called every RestInterval after
@@ -116,7 +116,7 @@ func (x *Exchange) Responded() bool { return x.result.headSent }
 // CountSent counts response body bytes.
 func (x *Exchange) CountSent(n int) { x.result.sent += int64(n) }
 
-// ArmBody starts the timeout for the next response body bytes.
+// ArmBody starts the idle timeout for the next read of the response body.
 func (x *Exchange) ArmBody() *Failure {
 	if x.Arm(&x.Timer, deadline.PhaseBody, x.clock.After(x.route.timeouts.Idle)) {
 		return nil

@@ -30,15 +30,16 @@ type Explanation struct {
 	Near  *Route
 	// Route is nil if no route matches, or if the proxy itself responds.
 	Route *Route
-	// Admission lists the keys of the route's request filters in order. EndedBy is the key of the filter that ends
-	// this request, if any.
+	// Admission lists the config keys of the route's request filters in order. EndedBy is the config key of the
+	// filter that rejects or responds to this request, if any.
 	Admission []string
 	EndedBy   string
 	// Open lists caveats, such as filters that could not be applied.
 	Open []string
 	// Method, Target and Authority describe the request that Backend would receive.
 	Method, Target, Authority string
-	// StrangeHost is set to Authority if it differs from the Origin of a same-site WebSocket.
+	// StrangeHost is set to Authority if Authority differs from the Origin header of a same-site WebSocket
+	// request.
 	StrangeHost string
 	// Part is the number of the traffic split part that would receive the request, or 0 if there is none.
 	Part int
@@ -157,7 +158,7 @@ func (e *Explanation) refused(f *Failure) {
 	}
 }
 
-// decided records the route and how it was found.
+// decided records the selected route and how the route lookup found it.
 func (e *Explanation) decided(x *Exchange) {
 	if x.result.headSent {
 		e.Status, e.Message = x.result.status, "The request is not forwarded."

@@ -218,7 +218,8 @@ func (u *upload) failure() *Failure {
 	return f
 }
 
-// RejectReasons returns the reasons for rejecting a message, in the meter's order.
+// RejectReasons returns the names of the reasons for rejecting an HTTP message, in the order in which package
+// meter indexes them.
 func RejectReasons() []string {
 	reasons := make([]string, http1.NumReasons)
 	for i := range reasons {

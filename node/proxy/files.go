@@ -73,8 +73,8 @@ func (r *Route) MayShareHost(other *Route) bool {
 	return false
 }
 
-// filePath returns a path as a file source interprets it, or nil if it has no escapes. Routing distinguishes
-// "%40" from "@", but they name the same file.
+// filePath returns path as a file source interprets it, or nil if path has no percent-encoding. Routing
+// distinguishes "%40" from "@", but both name the same file.
 func filePath(path []byte) []byte {
 	if bytes.IndexByte(path, '%') < 0 {
 		return nil

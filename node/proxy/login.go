@@ -188,7 +188,8 @@ func (fw *forwarder) loginBackend() *upstream.Backend {
 	return one.backend
 }
 
-// fits reports whether the request can use a login's connection: the client, the backend and the TLS name must match.
+// fits reports whether the request can use the authenticated backend connection of a login: the client, the
+// backend and the TLS server name must match.
 func (l *requestLogin) fits(one *login) bool {
 	if one.client != l.tr.client.RealIP || l.tr.route.PoolOf(one.backend) == nil {
 		return false

@@ -13,12 +13,12 @@ import (
 // A request claims its buffers from the node's budget only where in-flight requests can accumulate: a new
 // backend connection, a busy HTTP/2 connection, a pause, or a large request or response body.
 const (
-	// requestMemory is the size of a request's buffers and stacks.
+	// requestMemory is the size in bytes of a request's buffers and goroutine stacks.
 	requestMemory = 96 << 10
-	// clientStreamMemory and backendStreamMemory are claimed for each side that uses HTTP/2 or HTTP/3, until
-	// the response starts. Streams claim their buffers only once data arrives, so the cost of a burst would
-	// otherwise be underestimated. gRPC calls are exempt: most are small, and a thousand may be waiting at
-	// once.
+	// clientStreamMemory and backendStreamMemory are claimed from the memory budget for each side of a request
+	// that uses HTTP/2 or HTTP/3, and held until the response starts. Streams claim their buffers only once data
+	// arrives, so the cost of a burst would otherwise be underestimated. gRPC calls are exempt: most are small,
+	// and a thousand may be waiting at once.
 	clientStreamMemory, backendStreamMemory = 128 << 10, 256 << 10
 	// shortBody is the maximum size of a request body that needs no memory budget claim.
 	shortBody = 16 << 10
@@ -103,7 +103,7 @@ func (req *request) noMemory() *Failure {
 	}
 }
 
-// releaseMemory releases all claims. The upload must have ended.
+// releaseMemory releases all of the request's memory budget claims. The upload must have ended.
 func (fw *forwarder) releaseMemory() {
 	c := &fw.claims
 	if c.body.Size() > 0 || c.kept.Size() > 0 {

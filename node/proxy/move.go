@@ -24,8 +24,8 @@ type destination struct {
 
 var errNotReplayable = errors.New("body too large to buffer for a retry")
 
-// write saves part of the body for a retry and sends it. After a write error, it saves the data without
-// sending it.
+// write buffers part of the body for a retry and sends it to the backend. After a write error, later calls only
+// buffer the data.
 func (u *upload) write(wire []byte, done bool) error {
 	u.to.mu.Lock()
 	defer u.to.mu.Unlock()
@@ -59,8 +59,8 @@ func (u *upload) isReplayable() bool {
 }
 
 // canMove reports whether the upload can continue on the next attempt's connection. f is the last attempt's
-// failure, or nil. The backend must have rejected the request unprocessed, or been unreachable while the
-// upload was already waiting.
+// failure, or nil. The backend must have rejected the request without processing it, or been unreachable while
+// the upload was already waiting for a new connection.
 func (u *upload) canMove(f *Failure) bool {
 	return f != nil && (f.refused || f.unsent && u.to.leaving) && u.isReplayable()
 }

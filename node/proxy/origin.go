@@ -58,7 +58,7 @@ func (o *origin) Fetch() (*filter.Response, error) {
 
 func (o *origin) Body() (io.Reader, bool) { return o, o.x.backend.in.BodySize() >= 0 }
 
-// Read reads the backend's body without its framing.
+// Read reads the backend's response body, with the transfer framing removed.
 func (o *origin) Read(p []byte) (int, error) {
 	fw := &o.x.backend
 	for len(o.unread) == 0 {

@@ -44,8 +44,9 @@ func (r *Route) hasRestrictionsOf(other *Route) bool {
 	return needed.equal(&other.access)
 }
 
-// withoutParameters removes the segment parameters from a path (RFC 3986 section 3.3). It returns nil if there are
-// none, and for a path such as /a/..;/b, which servers resolve differently.
+// withoutParameters removes the segment parameters from a path (RFC 3986 section 3.3). It returns nil if the
+// path has no parameters, or if a dot segment has parameters, as in /a/..;/b, because servers resolve such paths
+// differently.
 func withoutParameters(path []byte) []byte {
 	if bytes.IndexByte(path, ';') < 0 {
 		return nil

@@ -75,7 +75,7 @@ type TunnelOwner struct {
 	// Listener is the name of the listener that accepted the client.
 	Listener string
 	Backend  *upstream.Backend
-	// Origin is nil unless the tunnel is logged when it closes.
+	// Origin holds the details for the message logged when the tunnel closes. It is nil if no message is logged.
 	Origin *TunnelOrigin
 }
 

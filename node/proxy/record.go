@@ -114,7 +114,8 @@ func (req *request) counts() *meter.Route {
 	return req.route.counts
 }
 
-// statusToCount returns the status under which a response is counted. A failed gRPC call usually has HTTP status 200.
+// statusToCount returns the HTTP status under which a response is counted. A failed gRPC call counts as 500,
+// although its actual HTTP status is usually 200.
 func statusToCount(status, grpcStatus int) int {
 	if grpcStatus >= 0 && FailedGRPC(grpcStatus) {
 		return http.StatusInternalServerError

@@ -40,7 +40,7 @@ func (x *Exchange) Sleep(d time.Duration) {
 	x.sleepFailure = x.backend.upload.interruption(context.Canceled)
 }
 
-// fromSource returns a source's response, or nil if the source falls through.
+// fromSource returns the response from the content source s, or nil if s does not handle the request.
 func (x *Exchange) fromSource(s source.Source) *filter.Response {
 	r := s.Serve(&x.ctx)
 	if r != nil && r.Kind != filter.Error {

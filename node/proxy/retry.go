@@ -162,9 +162,9 @@ func (k *replayBody) reset() {
 	k.whole.Store(false)
 }
 
-// keepForRetry starts buffering the body if the request may be retried or is mirrored. wire is the start of the
-// body. If toStream is set, a request with any method may be retried, because an HTTP/2 backend can reject a
-// request without processing it.
+// keepForRetry starts buffering the request body if the request may be retried or is mirrored. wire holds the
+// first bytes of the body. toStream is set for an HTTP/2 backend. Such a backend can reject a request without
+// processing it, so a request with any method may be retried.
 func (u *upload) keepForRetry(wire []byte, toStream bool) {
 	if u.kept.whole.Load() {
 		return
@@ -213,8 +213,8 @@ func (fw *forwarder) prepareRetry(f *Failure) bool {
 	return true
 }
 
-// changeToHTTP1 prepares to resend a request that the backend rejected with HTTP_1_1_REQUIRED. gRPC calls
-// cannot fall back to HTTP/1.1.
+// changeToHTTP1 prepares to resend a request over HTTP/1.1 after the backend rejected it with HTTP_1_1_REQUIRED.
+// It reports whether the request can be resent. gRPC calls cannot fall back to HTTP/1.1.
 func (fw *forwarder) changeToHTTP1(f *Failure) bool {
 	if !f.refused || fw.isCall() || !fw.canRepeat(f) || fw.upload.started && !fw.prepareRetry(f) {
 		return false

@@ -112,8 +112,8 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 	return compiled, nil
 }
 
-// Inherit takes over the state of before, the route's previous revision, which may be nil: its split, its retry
-// budget and the state of its filters. Call it before r serves a request.
+// Inherit takes over the traffic split, retry budget and filter state of before, the route's previous revision,
+// which may be nil. Call it before r serves a request.
 func (r *Route) Inherit(before *Route) {
 	if before == nil {
 		return

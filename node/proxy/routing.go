@@ -28,7 +28,8 @@ func (x *Exchange) findRoute() *Failure {
 	return x.lookUp()
 }
 
-// readClient identifies the client. Without a table, no proxy is trusted.
+// readClient identifies the request's client, taking trusted proxies into account. If there is no route table,
+// no proxy is trusted.
 func (x *Exchange) readClient() {
 	var trusted []netip.Prefix
 	if x.table != nil {
@@ -140,7 +141,7 @@ func checkMaxForwards(r *http1.Request) *Failure {
 	return nil
 }
 
-// checkConnection rejects an https URL on a plain connection, and TRACE with a body.
+// checkConnection rejects a request for an https URL on a cleartext connection, and a TRACE request with a body.
 func (x *Exchange) checkConnection() *Failure {
 	r := &x.Request
 	switch {

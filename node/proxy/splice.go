@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/splice"
 )
 
-// splice forwards the rest of a large body without copying it through user space, if both sides are plain TCP. ended
-// reports whether out is the upload's final outcome.
+// splice forwards the rest of a large body without copying it through user space, if both connections are plain
+// TCP. If ended is true, the upload is finished and out is its outcome.
 func (u *upload) splice(to *upstream.Conn) (out uploadOutcome, ended bool) {
 	if u.kept.on {
 		return out, false

@@ -149,7 +149,7 @@ func (rec *recorder) settingFor(f *Failure) string {
 	return ""
 }
 
-// timeoutSetting returns the key of the timeout that ended the request.
+// timeoutSetting returns the config key of the timeout that ended the request.
 func (rec *recorder) timeoutSetting(f *Failure) string {
 	switch {
 	case rec.Interrupted() == deadline.CauseRequest:

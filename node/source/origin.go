@@ -13,8 +13,8 @@ var ErrCanceled = errors.New("request canceled")
 // An Origin provides access to a route's backends for a source in front of them, such as the cache. It belongs
 // to one request.
 type Origin interface {
-	// Part selects the request's traffic split part before Fetch is called and returns its number, or 0 if the
-	// route has no split.
+	// Part selects the request's traffic split entry before Fetch is called. It returns the entry's 1-based
+	// index, or 0 if the route has no split.
 	Part() int
 	// AppendHeader appends the header lines that a backend would receive.
 	AppendHeader(dst []byte) ([]byte, error)
@@ -31,7 +31,7 @@ type Origin interface {
 	// Wait blocks until done is closed. It reports false if the request cannot continue, in which case the
 	// source must return nil.
 	Wait(done <-chan struct{}) bool
-	// Detach calls run in the background with a copy of the request that has no client. It reports false if the
-	// node is at capacity.
+	// Detach calls run in the background with a copy of the request that has no client. It returns false if the
+	// node is at capacity or the routing table has been replaced.
 	Detach(run func(*filter.Context, Origin)) bool
 }

@@ -120,8 +120,8 @@ func (p *Pool) Acquire(hash uint64, tried []*Backend, beside Permit) (permit Per
 	return p.tryAcquire(hash, tried, beside)
 }
 
-// AcquireFor returns a permit for a specific member. It bypasses the queue: if queued requests could use this
-// backend, they would already have a permit.
+// AcquireFor returns a permit for a specific pool member, or sets full if a circuit breaker limit has been
+// reached. It bypasses the queue: if queued requests could use this backend, they would already have a permit.
 func (p *Pool) AcquireFor(at *Backend) (permit Permit, full bool) {
 	b := p.breaker
 	b.lock()

@@ -178,7 +178,8 @@ func (p *Pool) weightsOf(chosen []candidate) []uint32 {
 	return weights
 }
 
-// Endpoints yields the static members and the current endpoints of the other members.
+// Endpoints yields each pool member that has a fixed address, and the current endpoints of each remaining
+// member.
 func (p *Pool) Endpoints(yield func(*Backend) bool) {
 	for _, m := range p.members {
 		if m.Backend.set == nil && !yield(m.Backend) {

@@ -128,7 +128,7 @@ const (
 	HTTP11
 )
 
-// Version returns the highest version seen since the last failed dial.
+// Version returns the highest HTTP/1 version that the backend has responded with since the last failed dial.
 func (b *Backend) Version() Version { return Version(b.conns.version.Load()) }
 
 // RecordVersion records that the backend sent an HTTP/1.x response with the given minor version.

@@ -104,8 +104,8 @@ func (r *Registry) makeRoom() {
 	if now < next || !r.nextScan.CompareAndSwap(next, now+int64(retryOpen)) {
 		return
 	}
-	// Close idle service connections at most once a second; otherwise a hung backend would force a healthy
-	// service to reconnect for every request.
+	// Close idle connections opened by DialService at most once a second; otherwise a hung backend would force a
+	// reconnect to a healthy service for every request.
 	if next := r.nextServiceScan.Load(); now >= next && r.nextServiceScan.CompareAndSwap(next, now+int64(time.Second)) {
 		r.options.CloseIdleServices()
 	}

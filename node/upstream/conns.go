@@ -109,8 +109,8 @@ func (s *conns) resume(c *Conn) bool {
 	return true
 }
 
-// markDetached marks c as closed but keeps counting it until detachedClosed. It returns false if c was
-// already closed.
+// markDetached marks c as closed but keeps it registered until detachedClosed is called. It returns false if c
+// was already closed.
 func (s *conns) markDetached(c *Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

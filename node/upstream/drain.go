@@ -45,7 +45,8 @@ func (b *Backend) setDrain(drained map[string]Drain) {
 	}
 }
 
-// drainChanged updates the backend's pools. An undrained backend gets a slow start, as after a failure.
+// drainChanged rebuilds the backend's pools after its drain state changes. A backend that is no longer drained
+// enters slow start, as it does after recovering from a failure.
 func (b *Backend) drainChanged() {
 	b.mu.Lock()
 	if b.drain.Load() == nil {

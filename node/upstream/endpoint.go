@@ -84,7 +84,8 @@ func (l *endpointList) newTable() *balance.Rendezvous {
 	return balance.NewRendezvous(members)
 }
 
-// apply updates the endpoints and the pools that use them. It and the methods below must be called with feed.mu held.
+// apply updates the endpoints and the pools that use them. The caller of apply, and of the methods below, must
+// hold feed.mu.
 func (s *endpointSet) apply(l listing) {
 	old := s.list.Load()
 	var pace bundle.Pace
@@ -117,7 +118,7 @@ func (s *endpointSet) apply(l listing) {
 	s.watch(len(next.backends) == 0 && s.feed.isHost())
 }
 
-// endpointChanges is the difference between two listings.
+// endpointChanges is the difference between two endpoint listings.
 type endpointChanges struct {
 	added, removed []*Backend // sorted by key
 	terminating    []*Backend // endpoints that have just entered this state
@@ -212,8 +213,8 @@ func (l *endpointList) with(c endpointChanges, version uint64) *endpointList {
 	return next
 }
 
-// setEmpty updates the parent's health verdict when the set has no endpoints. For a host name, it starts the
-// parent's health check instead, which fails with the DNS error.
+// setEmpty updates the parent backend's health verdict when the set has no endpoints. If the parent is a host
+// name, setEmpty instead starts the parent's health check, which then fails with the DNS error.
 func (s *endpointSet) setEmpty(reason string) {
 	if s.feed.isHost() {
 		s.watch(true)
@@ -326,7 +327,8 @@ func (r *Registry) removeEndpoints(removed []*Backend) {
 	}
 	r.countServers()
 	r.mu.Unlock()
-	// Each shutdown waits for a health check's goroutine, which is slow on a busy node.
+	// Shut the endpoints down in parallel, because each shutdown waits for a health check goroutine, which is
+	// slow on a busy node.
 	var group sync.WaitGroup
 	for part := range slices.Chunk(removed, len(removed)/maxImmediate+1) {
 		group.Go(func() {
@@ -411,7 +413,8 @@ func (b *Backend) EndpointAt(address string) *Backend {
 	return b.EndpointByKey(balance.Hash([]byte(address)))
 }
 
-// AnyEndpoint returns a random endpoint of b, or b if it has none. It is for backends outside pools.
+// AnyEndpoint returns a random endpoint of b, or b itself if it has no endpoints. Use it for backends that do
+// not belong to a pool.
 func (b *Backend) AnyEndpoint() *Backend {
 	if all := b.Endpoints(); len(all) > 0 {
 		return all[rand.IntN(len(all))]

@@ -178,8 +178,8 @@ func (f *feed) setAnswer(a *dns.Answer) {
 	for _, r := range a.Records {
 		e := model.Endpoint{Address: r.Address.String()}
 		if !f.isHost() {
-			// Weight 0 gets a very small share if other weights are non-zero (RFC 2782). A target's addresses
-			// share its weight.
+			// A record with weight 0 gets a very small share if other weights are non-zero (RFC 2782). An SRV
+			// target's weight is divided among its addresses.
 			e.Weight = max(100*uint32(r.Weight), 1) * 60 / addresses[target{r.Target, r.Address.Port()}]
 			if a.Gone() {
 				e.State = model.EndpointMissing

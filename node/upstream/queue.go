@@ -64,7 +64,8 @@ func (w *Waiter) Wait(ctx context.Context) (Permit, error) {
 	}
 }
 
-// expire handles a timeout, unless the permit has just been granted.
+// expire removes a timed-out waiter from the queue and returns ErrPendingTimeout. If the permit has just been
+// granted, it returns the permit instead.
 func (w *Waiter) expire() (Permit, error) {
 	l := w.pool.breaker.load
 	l.mu.Lock()

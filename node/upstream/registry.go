@@ -234,7 +234,8 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) {
 // initial ones all start together.
 func (r *Registry) StartServing() { r.serving.Store(true) }
 
-// findOrAdd returns the backend and increments its reference count.
+// findOrAdd returns the backend with the given identity, creating it if needed, and increments its reference
+// count. fresh reports whether the backend was created.
 func (r *Registry) findOrAdd(id identity, s Spec) (b *Backend, fresh bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -269,7 +270,7 @@ func (r *Registry) findOrAdd(id identity, s Spec) (b *Backend, fresh bool, err e
 	return b, true, nil
 }
 
-// queryOf returns the DNS query for a backend's endpoints, or zero if it needs none.
+// queryOf returns the DNS query for a backend's endpoints, or the zero Query if the backend needs no DNS lookup.
 func queryOf(s Spec) dns.Query {
 	if s.Source != nil {
 		return dns.Query{Name: s.Source.SRV}
@@ -295,8 +296,8 @@ func serviceDomain(name string) string {
 // mu.
 func (r *Registry) countServers() { r.several.Store(len(r.backends)-r.named+len(r.endpoints) > 1) }
 
-// acquireTLS returns the parsed TLS settings. The caller holds mu. Parsing under the lock is acceptable: it
-// happens once per distinct setting, and requests do not take this lock.
+// acquireTLS returns the parsed TLS settings. The caller holds mu. Parsing under the lock is acceptable, because
+// each distinct TLS config is parsed only once and requests do not take this lock.
 func (r *Registry) acquireTLS(d digest, s Spec) (*tlsTemplate, error) {
 	m, ok := r.tlsSettings[d]
 	if !ok {

@@ -194,7 +194,7 @@ func (p *Pool) next(t *eligible, hash uint64, n int) *Backend {
 	return t.backends[t.selector.Next()]
 }
 
-// home returns the backend that hash selects if all are eligible.
+// home returns the backend that hash would select if all backends were eligible.
 func (p *Pool) home(t *eligible, hash uint64) *Backend {
 	i := p.table().At(hash)
 	if t.hashed == nil || t.hashed[i].list == nil {

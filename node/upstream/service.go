@@ -27,8 +27,8 @@ type service struct {
 	refs           int           // connections and pending dials; guarded by Registry.mu
 }
 
-// DialService connects to a non-backend server, such as an authentication service. At the limit it waits like
-// Backend.Open and then fails with EMFILE. The caller closes the connection.
+// DialService connects to a non-backend server, such as an authentication service. If the connection limit is
+// reached, it waits like Backend.Open and then fails with EMFILE. The caller closes the connection.
 func (r *Registry) DialService(ctx context.Context, network, address string) (net.Conn, error) {
 	s := r.acquireService(address)
 	free := r.reserveFor(s)

@@ -255,8 +255,8 @@ func (c *countedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// expireShared retires connections that became idle before limit, a time on the registry's clock, or that have
-// exceeded their route's idle timeout. It reports whether it retired any.
+// expireShared retires connections that became idle before limit or that have exceeded their route's idle
+// timeout, and reports whether it retired any. limit is a time on the registry's clock.
 func (b *Backend) expireShared(limit int64) (idle bool) {
 	s := &b.shared
 	if !s.used.Load() {

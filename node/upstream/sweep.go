@@ -13,7 +13,7 @@ const (
 	// up to one interval early.
 	sweepParts = 4
 	maxSweep   = time.Second
-	// minSweep is the minimum interval, to limit CPU use.
+	// minSweep is the minimum sweep interval. It limits CPU use.
 	minSweep = time.Millisecond
 )
 
@@ -40,7 +40,8 @@ func newSweeper(timeout time.Duration) *sweeper {
 	}
 }
 
-// start starts the goroutine, unless it was already started or stopped. backends lists all backends.
+// start starts the sweeper goroutine, unless it was already started or stopped. The backends callback appends
+// all backends to its argument.
 func (s *sweeper) start(backends func(to []*Backend) []*Backend) {
 	s.starting.Do(func() {
 		s.now.Store(int64(time.Since(s.begin)))

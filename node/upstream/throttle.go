@@ -39,7 +39,7 @@ func (t *throttle) schedule(delay time.Duration) {
 	}
 }
 
-// start must be called with mu held.
+// start schedules the next call after at least delay, unless the throttle is stopped. The caller holds mu.
 func (t *throttle) start(delay time.Duration) {
 	if t.scheduled = !t.stopped; t.scheduled {
 		t.running.Add(1)

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// digest identifies a message's content within this process, which is all that deterministic protobuf
-// encoding guarantees. Nil and empty messages differ.
+// digest is a hash of a protobuf message's deterministic encoding. It is comparable only within this process,
+// because that encoding is not canonical. Nil and empty messages have different digests.
 type digest [sha256.Size]byte
 
 func digestOf(m proto.Message) digest {

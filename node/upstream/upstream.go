@@ -65,8 +65,8 @@ type Identity struct {
 	// Accepted is a comma-separated list of additional names that the certificate may match.
 	Accepted string
 	// ProxyHeader is the PROXY protocol header sent to a backend with Spec.ProxyProtocol. A connection is reused
-	// only for the same header. If ProxyHeader is empty, the header sent marks the connection as initiated by
-	// the proxy.
+	// only for an identical header. If ProxyHeader is empty, the backend receives a header that marks the
+	// connection as initiated by the proxy.
 	ProxyHeader string
 
 	offer offer

@@ -67,7 +67,7 @@ func CheckInput(name, value string) error {
 	return nil
 }
 
-// guard checks the paths of one command invocation.
+// guard checks the path arguments of one command invocation for values that may be secrets.
 type guard struct {
 	hidden []string // flags and commands whose value was replaced
 	err    error

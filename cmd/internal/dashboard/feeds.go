@@ -92,7 +92,7 @@ func loadBackends(ctx context.Context, s *session) (any, func(*cluster), error) 
 	return message{&operatorv1.ListBackendsResponse{Backends: backends}}, func(c *cluster) { c.backends = backends }, err
 }
 
-// keepDissenters removes the nodes that report the majority state.
+// keepDissenters deletes the nodes that report the given majority state, leaving only the nodes that disagree.
 func keepDissenters(nodes map[string]string, state string) {
 	maps.DeleteFunc(nodes, func(_, text string) bool { return strings.HasPrefix(text, state) })
 }

@@ -117,7 +117,7 @@ func (p page) paragraphs(text string) {
 	}
 }
 
-// flags writes a section with the flags that help lists, if there are any.
+// flags writes a manual page section that lists the non-hidden flags, if there are any.
 func (p page) flags(title string, flags *pflag.FlagSet) {
 	if !flags.HasAvailableFlags() {
 		return

@@ -12,7 +12,8 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// middleware returns the rules for a non-terminal step. Unknown directives may be access control plugins.
+// middleware returns the rules for a non-terminal step. It fails closed on unknown directives, because they may
+// be access control plugins.
 func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rule {
 	closed := func(format string, args ...any) []model.Rule {
 		return []model.Rule{{At: s.Source, When: when, Block: []model.Rule{r.Close(s.Source, format, args...)}}}

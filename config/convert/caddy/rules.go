@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/config/convert/pathedit"
 )
 
-// request holds the accumulated effect of the preceding steps. Forks copy it, so its slices are never
-// appended to in place.
+// request holds the accumulated effect of the preceding steps. It is copied at each branch, so its slices must
+// never be appended to in place.
 type request struct {
 	tls  *model.Cond // holds if the request arrived over TLS
 	path pathedit.Path

@@ -67,8 +67,8 @@ type binding struct {
 	redirect model.Template
 }
 
-// rank orders bindings as Caddy does: exact hosts, then wildcards from longest to shortest, then catch-all
-// sites.
+// rank returns a sort key that orders bindings as Caddy does: exact hosts, then wildcards from longest to
+// shortest, then catch-all sites.
 func (b *binding) rank() []int {
 	longest := 0
 	for _, host := range b.hosts {

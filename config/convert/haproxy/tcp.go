@@ -93,7 +93,8 @@ func (p *proxy) tcpAccess() (rules []model.TCPRule) {
 	return rules
 }
 
-// serverName converts a test of the ClientHello. It returns nil for any other test.
+// serverName converts an ACL test of the TLS ClientHello, such as an SNI match. It returns nil for any other
+// test.
 func (t test) serverName() *model.Cond {
 	fetch := strings.TrimPrefix(t.fetch, "req_")
 	if fetch == "ssl_hello_type" && slices.Equal(t.patterns, []string{"1"}) {

@@ -279,7 +279,8 @@ func (a automaton) includes(b automaton) bool {
 	return true
 }
 
-// regex converts the automaton to a regex by state elimination, starting with the least connected states.
+// regex converts the automaton to a regex by state elimination, starting with the least connected states. It
+// returns false if the conversion fails, for example because there are too many states.
 func (a automaton) regex() (string, bool) {
 	const start, end, maxLive = -1, -2, 200
 	states := a.live()

@@ -80,7 +80,7 @@ func Query(name string, value *Pattern) *Cond {
 	return &Cond{region: region{fields: []field{{query: true, name: name, value: value}}}}
 }
 
-// Clients holds if the client's address is in one of the networks.
+// Clients returns a condition that holds if the client's address is in one of the networks.
 func Clients(networks ...netip.Prefix) *Cond {
 	var set *addressSet
 	for _, n := range networks {
@@ -118,7 +118,7 @@ func Not(c *Cond) *Cond {
 	return &Cond{op: opNot, args: []*Cond{c}}
 }
 
-// And holds if all conditions hold.
+// And returns a condition that holds if all of the given conditions hold.
 func And(all ...*Cond) *Cond {
 	var args []*Cond
 	clients := allAddresses

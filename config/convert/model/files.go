@@ -2,7 +2,7 @@ package model
 
 import "path"
 
-// Files is a route's files section. Dialects set Dir; see [Config.LocateFiles].
+// Files is a route's files section. The dialect-specific converters set Dir; see [Config.LocateFiles].
 type Files struct {
 	Dir     string `yaml:"dir,omitempty"`
 	NodeDir string `yaml:"node_dir,omitempty"`
@@ -18,13 +18,14 @@ func (f *Files) SetIndex(name string) bool {
 	return path.Base(name) == name && OneOf(path.Ext(name), ".html .htm .xhtml .txt .xml .json")
 }
 
-// withFiles lists the options that apply to static file routes, in addition to withoutBackend.
+// withFiles lists the options that apply to static file routes, in addition to the options in withoutBackend.
 var withFiles = []string{"strip_path", "rewrite", "compression"}
 
 // usesPath reports whether the action passes the request's path to a backend or a directory.
 func (a *Action) usesPath() bool { return a.Backends != nil || a.Files != nil }
 
-// LocateFiles changes dir to node_dir for each absolute directory that does not exist locally, and thus cannot be uploaded.
+// LocateFiles replaces the dir key with node_dir for each absolute directory that does not exist locally and
+// therefore cannot be uploaded.
 func (c *Config) LocateFiles(exists func(dir string) bool) { c.locateFiles(c.Rules, exists) }
 
 func (c *Config) locateFiles(rules []Rule, exists func(dir string) bool) {

@@ -152,9 +152,9 @@ func (f *flattener) body(r *Rule, rest *entry) *entry {
 	return f.prepend(all, nil)
 }
 
-// failClosed returns a decision list that responds with 403 to requests that match maybe and that r could deny,
-// and passes all other requests to rest. If guards is set, redirects and other fixed responses count as denials,
-// because they may prompt for a login.
+// failClosed returns a decision list that responds with 403 to requests that match the condition maybe and that
+// rule r could deny. All other requests are passed to the list rest. If guards is set, redirects and other fixed
+// responses count as denials, because they may prompt for a login.
 func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, rest *entry) *entry {
 	var refused []*Cond
 	for e := f.body(r, always(outcome{action: &Action{}})); e != nil; e = e.next {
@@ -177,8 +177,8 @@ func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, 
 	return f.branch(maybe.necessary(), closed, rest)
 }
 
-// branch returns a list that behaves like then where c holds, and like otherwise elsewhere. c must have no
-// unknown parts.
+// branch returns a list that is equivalent to the list then for requests that satisfy c, and to the list
+// otherwise for all other requests. c must have no unknown parts.
 func (f *flattener) branch(c *Cond, then, otherwise *entry) *entry {
 	switch {
 	case c == nil || then == otherwise:
@@ -212,7 +212,7 @@ func (f *flattener) branch(c *Cond, then, otherwise *entry) *entry {
 	return f.prepend(all, then)
 }
 
-// restrict returns the entries from list up to end, each restricted to r.
+// restrict returns the entries from list up to but not including end, each intersected with the region r.
 func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all []entry) {
 	for e := list; e != nil && e != end; e = e.next {
 		if !r.overlaps(&e.region) {

@@ -93,8 +93,8 @@ type Respond struct {
 	ContentType string
 }
 
-// Status returns an action that responds with a status and no body. Use 501, the only error status that does not
-// count as a denial, for features such as PHP that need a web server behind the route.
+// Status returns an action that responds with a status and no body. For features that need a web server behind
+// the route, such as PHP, use 501: it is the only error status that does not count as an access denial.
 func Status(status int) *Action { return &Action{Respond: &Respond{Status: status}} }
 
 func (a *Action) status() int {
@@ -140,7 +140,7 @@ func (c *Config) UnknownURL(at Source, format string, args ...any) *Cond {
 	return u
 }
 
-// Close records a finding and returns a rule that responds 403 to all requests that reach it.
+// Close records a finding and returns a fail-closed rule, which responds with 403 to all requests that reach it.
 func (c *Config) Close(at Source, format string, args ...any) Rule {
 	return Rule{At: at, When: c.Unknown(at, format, args...), Do: Status(http.StatusForbidden)}
 }

@@ -128,7 +128,8 @@ type headerSection struct {
 	Remove []string            `yaml:"remove,omitempty"`
 }
 
-// foldEdits returns the section with the same effect as the edits, or nil if there are none.
+// foldEdits merges a sequence of header edits into one equivalent config section. It returns nil if there are no
+// edits.
 func foldEdits(edits []HeaderEdit) *headerSection {
 	if len(edits) == 0 {
 		return nil

@@ -83,9 +83,9 @@ func simplify(routes []*route) []*route {
 // nodes check against restricted routes. In PCRE, $ also matches before a final line feed.
 const ambiguousPath = `%0[0A]|(//|%2F).*(;|%3B|%5C)|(;|%3B|%5C).*(//|%2F)`
 
-// protectRefusals prevents alternative encodings of a denied path from reaching a backend. Nodes do so
-// automatically only for routes that respond with 401 or 403 or have an ip or auth option, and partially for
-// routes that respond with 404.
+// protectRefusals prevents alternative encodings of a denied path from reaching a backend. Nodes provide this
+// protection automatically only for routes that respond with 401 or 403 or have an ip or auth option, and
+// partially for routes that respond with 404.
 func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 	var forwards []*route
 	for _, r := range routes {

@@ -73,7 +73,8 @@ func (s PathEncoding) quote(text string) string {
 	return out.String()
 }
 
-// Regex matches all paths containing a match of an RE2 regex. Prefix the regex with (?i) to ignore case.
+// Regex returns a pattern that matches all paths containing a match of an RE2 regex. Prefix the regex with (?i)
+// to ignore case.
 func (s PathEncoding) Regex(text string) (*Pattern, error) {
 	if s == Raw {
 		text = percentEncoding.ReplaceAllStringFunc(text, strings.ToUpper)

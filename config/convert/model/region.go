@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// region is the set of requests that one route matches. Nil parts match everything.
+// region is the set of requests that one route matches. A nil field matches all requests.
 type region struct {
 	sockets []Socket
 	hosts   []string

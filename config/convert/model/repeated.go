@@ -28,8 +28,8 @@ func (c *Config) AnyHeader(at Source, name string, value *Pattern, guards bool) 
 	return Or(Header(name, value), And(Header(name, nil), repeated))
 }
 
-// AnyQuery is like [Query] but for a proxy that compares each value of a repeated parameter. See
-// [Config.AnyHeader] for guards.
+// AnyQuery is like [Query] but for a proxy that compares each value of a repeated parameter. The guards argument
+// is as for [Config.AnyHeader].
 func (c *Config) AnyQuery(at Source, name string, value *Pattern, guards bool) *Cond {
 	if !guards || value == nil {
 		return Query(name, value)

@@ -22,7 +22,8 @@ type TCPRule struct {
 	At   Source
 	Name string // the basis of the route's name
 	When *Cond  // nil always holds
-	// Do holds the backends, with the TCP route's other keys in Other. If it is nil, the connection is closed.
+	// Do holds the backends; Do.Other holds the TCP route's remaining config keys. If Do is nil, the connection
+	// is closed.
 	Do *Action
 	// TLS is set if the proxy terminates TLS.
 	TLS bool
@@ -248,7 +249,8 @@ func (c *Config) tcpRoutes(s *server, listeners map[Socket]string) (all []*tcpSe
 	return all
 }
 
-// listen returns the value of the listen key. A bare port would bind serverHost.
+// listen returns the value of the listen key. It omits the host only if serverHost is empty, because a bare port
+// binds to serverHost.
 func (p *tcpPort) listen(serverHost string) any {
 	host := p.Host
 	switch {

@@ -119,8 +119,8 @@ func (s *scope) own(names string) []*directive {
 	return found
 }
 
-// all is like own but searches outward to the innermost block with a match: in nginx, inner directives
-// replace all inherited ones.
+// all returns the directives with one of the space-separated names from the innermost enclosing block that has
+// any. In nginx, a block's directives replace the inherited directives instead of adding to them.
 func (s *scope) all(names string) []*directive {
 	for ; s != nil; s = s.outer {
 		if found := s.own(names); found != nil {

@@ -110,7 +110,7 @@ func (r request) finalMatches(outer []model.Rule) (rules []model.Rule) {
 	return append(rules, regexes...)
 }
 
-// prefixMatches selects the longest prefix within the current block.
+// prefixMatches returns the rules that select the longest matching prefix location within the current block.
 func (r request) prefixMatches() (rules []model.Rule) {
 	_, prefixes, _ := r.nested()
 	for _, l := range prefixes {

@@ -328,8 +328,8 @@ func isFileName(text string) bool {
 	return text != "" && !strings.Contains(text, "$") && !(found && model.OneOf(scheme, "data engine store"))
 }
 
-// trustProxies converts the real_ip module. Nodes have one list of proxies, and read only X-Forwarded-For or the PROXY
-// protocol.
+// trustProxies converts the directives of nginx's real_ip module. PyServe nodes have a single list of trusted
+// proxies, and read the client address only from X-Forwarded-For or the PROXY protocol.
 func (c *converter) trustProxies(http *scope) {
 	s := http
 	if len(c.servers) == 1 {

@@ -15,7 +15,8 @@ import (
 // scriptDirectives lists the rewrite module's directives, which run in file order before any access check.
 const scriptDirectives = "set if return rewrite break"
 
-// script returns the rules for a block's rewrite directives. next returns the rules that follow them.
+// script returns the rules for a block's rewrite module directives. The next callback returns the rules that
+// apply after those directives.
 func (r request) script(block []*directive, next func(request) []model.Rule) []model.Rule {
 	rules, ended := r.steps(block, next, true)
 	if ended {

@@ -177,7 +177,7 @@ func (p Path) AddPrefix(prefix string) Path {
 	return p
 }
 
-// Set returns a constant path.
+// Set returns a Path that replaces the whole request path with the constant path.
 func (p Path) Set(path string) Path {
 	return Path{PathEncoding: p.PathEncoding, Fold: p.Fold, added: path, fixed: true}
 }

@@ -72,7 +72,8 @@ func (r *reader) tcpRules(router *node) (rules []model.TCPRule) {
 	return rules
 }
 
-// networks returns the condition that the client is in one of the networks. ok is false if any is invalid.
+// networks returns a condition that matches clients in any of the given networks. ok is false if any network is
+// invalid.
 func networks(texts []string) (_ *model.Cond, ok bool) {
 	var all []netip.Prefix
 	for _, text := range texts {

@@ -71,7 +71,8 @@ func (n *node) find(match func(*node) bool) *node {
 	return nil
 }
 
-// named returns a router, service or middleware. Their names are case-sensitive.
+// named returns the router, service or middleware with the given name. Unlike option names, these names are
+// case-sensitive.
 func (n *node) named(name string) *node {
 	return n.find(func(child *node) bool { return child.name == name })
 }

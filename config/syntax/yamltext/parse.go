@@ -69,7 +69,7 @@ func hasMappingAsKey(node *yaml.Node) bool {
 }
 
 // parse parses the repaired text after the original text failed with err. If the repairs let the parser advance
-// further, parse returns the repaired problems as the cause of the failure. Otherwise it returns err.
+// further, parse returns the problems that were repaired, as they caused the failure. Otherwise it returns err.
 func (r *repairer) parse(text []byte, err error) (*yaml.Node, *Problem, []Problem, error) {
 	if r.out.Len() == len(text) && bytes.Equal(r.out.Bytes(), text) {
 		return nil, nil, nil, err

@@ -17,7 +17,7 @@ type repairer struct {
 	text []byte
 	at   int
 	out  bytes.Buffer
-	// problems lists the replacements, except valid JSON escapes.
+	// problems lists the repairs made to the text, excluding replacements of valid JSON escapes.
 	problems []Problem
 	// template is set if a value begins with "{{", which YAML reads as a mapping.
 	template bool

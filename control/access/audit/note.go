@@ -89,8 +89,8 @@ func (n *Note) Identified() bool {
 // MarkStored records that the entry is in the trail.
 func (n *Note) MarkStored() { n.set(func(n *Note) { n.stored = true }) }
 
-// PendingEntry returns the entry for a finished call, or false if it is already stored or not needed. reason
-// is the call's error, or empty if the call used [SetOutcome].
+// PendingEntry returns the audit entry for a finished call, and reports whether the entry still needs to be
+// stored. reason is the call's error, or empty if the call used [SetOutcome].
 func (n *Note) PendingEntry(now time.Time, reason string) (Entry, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

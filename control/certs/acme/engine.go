@@ -212,7 +212,8 @@ func (e *Engine) knownNames(needed map[string]bool) map[string]bool {
 	return known
 }
 
-// retireAt returns the time of the next job for a name that no longer needs a certificate.
+// retireAt returns when the next cleanup job is due for a name that no longer needs a certificate. The zero time
+// means that the job is due immediately.
 func (e *Engine) retireAt(name string) time.Time {
 	order := &storev1.AcmeOrder{}
 	if _, err := e.entry(orderPrefix + name).read(order); err != nil || order.GetUnneededSince() == nil {

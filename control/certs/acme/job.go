@@ -69,7 +69,7 @@ func (e *Engine) runJob(parent context.Context, name string, needed bool, settin
 	}
 }
 
-// renew orders a certificate if the current one is missing, outdated or due.
+// renew orders a certificate if the current one is missing, outdated or due for renewal.
 func (j *job) renew(ctx context.Context) error {
 	if err := j.discardStaleProgress(ctx); err != nil {
 		return err

@@ -215,7 +215,7 @@ func (j *job) storeCertificate(ctx context.Context, issued rfc8555.Certificate, 
 		j.abandonOrder()
 		return err
 	}
-	// The challenge is still published if the CA validated it between attempts.
+	// The challenge may still be published if the CA validated it between attempts.
 	if err := j.withdrawChallenge(ctx); err != nil {
 		return err
 	}
@@ -258,7 +258,7 @@ func checkChain(text []byte, name string, key crypto.Signer) (leaf *x509.Certifi
 		chain = append(chain, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: block.Bytes})...)
 	}
 	if leaf == nil || !ok || !public.Equal(leaf.PublicKey) || !slices.Contains(leaf.DNSNames, name) {
-		return nil, nil, nameErrorf("the CA sent a certificate that does not match the request")
+		return nil, nil, nameErrorf("the CA sent a certificate that does not match the certificate request")
 	}
 	return leaf, chain, nil
 }

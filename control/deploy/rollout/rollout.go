@@ -104,7 +104,7 @@ func (r *Rollout) canFollow(from, to State) bool {
 	}
 }
 
-// Next returns the next action.
+// Next returns the rollout's next step.
 func (r *Rollout) Next() Step {
 	if r.committing {
 		return r.nextCommitting()

@@ -95,7 +95,8 @@ func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*
 	return w.ChangeFor(ctx, "", action, nil)
 }
 
-// ChangeFor is like Change but takes a request ID. If team is set, it ignores other owners' rollouts.
+// ChangeFor is like Change but takes a request ID. If team is set, ChangeFor ignores rollouts that belong to
+// other owners.
 func (w *Runner) ChangeFor(
 	ctx context.Context, team string, action operatorv1.RolloutAction, request []byte,
 ) (*operatorv1.RolloutStatus, error) {
@@ -130,7 +131,7 @@ func (w *Runner) change(ctx context.Context, team string, action operatorv1.Roll
 		return ErrNoRollout
 	}
 	if team != "" && r.GetRevision().GetTeam() != team {
-		return fmt.Errorf("the running rollout is %w", teams.ErrOutsideGrant)
+		return fmt.Errorf("the rollout in progress is %w", teams.ErrOutsideGrant)
 	}
 	w.begin(r)
 	wave, _ := w.progress(r)

@@ -170,8 +170,8 @@ func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 	return nil
 }
 
-// snapshot returns the rollout's current state. A comparison counts only if it started after the wave's last
-// node was updated.
+// snapshot returns the current state of the rollout. A passing comparison counts only if it started after the
+// last node of the wave was updated.
 func (w *Runner) snapshot(r *storev1.Rollout) Snapshot {
 	now := w.options.Now()
 	m := Snapshot{

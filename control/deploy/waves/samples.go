@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// sampleInterval is the interval between samples.
+	// sampleInterval is the interval between samples of the nodes' request counters.
 	sampleInterval = time.Second
 	// maxComparedNodes limits the size of each compared group. More nodes would add little confidence,
 	// increase the load on the leader and leave room for fewer routes per sample.

@@ -26,8 +26,8 @@ type Tracker struct {
 	logger *slog.Logger
 	staged stagedTarget
 
-	// unrecorded is nil unless a rollback is missing from the store. It is written while Runner.changing is
-	// held.
+	// unrecorded holds a rollback that has not been written to the store, or nil. It is modified only while
+	// Runner.changing is held.
 	unrecorded atomic.Pointer[unrecordedEnd]
 	// rollbackEpoch is the epoch of the last rollback attempt. An attempt that appeared to fail may have been
 	// stored, so rollbackEpoch does not always immediately follow the rollout's epoch.
@@ -107,7 +107,7 @@ func (t *Tracker) FollowStore() {
 	}
 }
 
-// Content returns the revision that a rollout has staged.
+// Content returns the target and config of the revision that rollout r has staged.
 func (t *Tracker) Content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
 	s := &t.staged
 	s.mu.Lock()

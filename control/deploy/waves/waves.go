@@ -20,7 +20,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Epochs starts epochs. Nodes follow a release from a higher epoch regardless of its revision number.
+// Epochs allocates and starts release epochs. Nodes follow a release from a higher epoch regardless of its
+// revision number.
 type Epochs interface {
 	Next() uint64
 	Begin(ctx context.Context, epoch uint64) error

@@ -89,7 +89,7 @@ func (c *Catalog) FollowStore() {
 	c.Fleet.SetEndpointLists(s.version, lists)
 }
 
-// backends maps list keys to backends.
+// backends maps endpoint list keys to backends.
 type backends = map[string]*resourcev1.Backend
 
 // usedBackends caches the backends of the bundles that nodes serve.

@@ -16,8 +16,8 @@ const (
 // lookupFunc returns the IP addresses of a host name.
 type lookupFunc func(name string) []netip.Addr
 
-// hostCache resolves the control nodes' advertised names, which also identify nodes on the same machines. The
-// zero value is ready to use.
+// hostCache resolves and caches the control nodes' advertised host names. The addresses also identify nodes that
+// run on the same machines as the control nodes. The zero value is ready to use.
 type hostCache struct {
 	mu    sync.Mutex // guards names; held during a lookup
 	names map[string]cachedHost

@@ -111,7 +111,8 @@ func (c *Catalog) checkRoutes(next *model.Resources, lists map[string]discovery.
 	return ""
 }
 
-// deliverFirst stores new lists and waits until the nodes have them.
+// deliverFirst stores the initial endpoint lists of the added backends and waits until the nodes have received
+// them.
 func (c *Catalog) deliverFirst(ctx context.Context, added backends, lists map[string]discovery.List) error {
 	c.mu.Lock()
 	for key := range added {

@@ -58,7 +58,8 @@ type snapshot struct {
 	byEntry    map[string]*record
 }
 
-// records reads and writes the lists in the store. Each list is one compressed entry, so that a change is atomic.
+// records reads and writes the endpoint lists in the store. Each list is stored as one compressed entry, so that
+// a change is atomic.
 type records struct {
 	store  *store.Store
 	key    func() ed25519.PrivateKey

@@ -69,7 +69,7 @@ func (ch change) names(m *storev1.Member) bool {
 	return found && m.GetNode() == ""
 }
 
-// activate returns members with all of the change's addresses marked active.
+// activate returns a copy of members in which each of the change's addresses is present and active.
 func (ch change) activate(members []*storev1.Member, now time.Time) []*storev1.Member {
 	members = slices.DeleteFunc(slices.Clone(members), ch.names)
 	for _, address := range ch.addresses {
@@ -123,7 +123,7 @@ func (c *Catalog) Remove(
 		for _, address := range ch.addresses {
 			at, found := slices.BinarySearchFunc(members, &storev1.Member{Address: address}, compareMembers)
 			if !found && at < len(members) && members[at].GetAddress() == address {
-				return nil, fmt.Errorf("%s is container %s on node %s; stop the container instead: %w",
+				return nil, fmt.Errorf("%s belongs to container %s on node %s; stop the container instead: %w",
 					address, members[at].GetContainer(), members[at].GetNode(), ErrNoMember)
 			}
 			if !found {

@@ -116,7 +116,8 @@ type instance struct {
 	}
 }
 
-// query returns the passing instances and their index. If index is not zero, it first waits for a change.
+// query returns the service instances that pass their Consul health checks, and the Consul index of the result.
+// If index is not zero, it makes a blocking query that waits for a change.
 func (s *Source) query(
 	ctx context.Context, service *resourcev1.ConsulService, index uint64,
 ) (_ []model.Endpoint, next uint64, _ error) {
@@ -142,7 +143,7 @@ func (s *Source) query(
 	}
 	// Without permission, Consul responds with an empty list rather than an error.
 	if len(instances) == 0 && response.Header.Get("X-Consul-Results-Filtered-By-ACLs") == "true" {
-		return nil, 0, errors.New("ACLs hide all instances: the token needs service:read and node:read")
+		return nil, 0, errors.New("all instances are filtered by ACLs: the token needs service:read and node:read")
 	}
 	endpoints := endpointsOf(instances)
 	if len(endpoints) == 0 && len(instances) > 0 {

@@ -67,7 +67,7 @@ func TestErrorsAreReportedAndRetried(t *testing.T) {
 			"invalid response: unexpected EOF":                                  func() { s.Respond(200, one[:20], index, "8") },
 			"instances are registered without a port":                           func() { s.Respond(200, "[{}]", index, "8") },
 			"response has no X-Consul-Index header: is this Consul's HTTP API?": func() { s.Respond(200, "[]") },
-			"ACLs hide all instances: the token needs service:read and node:read": func() {
+			"all instances are filtered by ACLs: the token needs service:read and node:read": func() {
 				s.Respond(200, "[]", index, "8", "X-Consul-Results-Filtered-By-ACLs", "true")
 			},
 		} {

@@ -70,7 +70,7 @@ type watcher struct {
 	portName *string // cached name of the Service port with the configured number
 }
 
-// run lists the slices and follows their changes until an error occurs.
+// run lists the EndpointSlices and watches them for changes until an error occurs.
 func (w *watcher) run(ctx context.Context, succeeded func()) error {
 	if err := w.list(ctx); err != nil {
 		return err
@@ -226,7 +226,8 @@ func (w *watcher) lookUpPortName(ctx context.Context, number int) error {
 	return nil
 }
 
-// withStatusMessage replaces a JSON Status body with its message.
+// withStatusMessage replaces the body of an HTTP status error with its message, if the body is a Kubernetes
+// Status object.
 func withStatusMessage(err error) error {
 	var body struct{ Message string }
 	status, ok := errors.AsType[*httpapi.StatusError](err)

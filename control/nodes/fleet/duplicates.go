@@ -50,7 +50,8 @@ func (f *Fleet) recordCopy(ctx context.Context, name string) {
 	f.addCopy(f.copies, name, remoteHost(ctx))
 }
 
-// addCopy adds a duplicate to c and journals it if it is new. The caller must hold mu.
+// addCopy records in c a duplicate process that uses a node's identity, and adds a journal event if the
+// duplicate is new. The caller must hold mu.
 func (f *Fleet) addCopy(c copies, name, address string) {
 	if !c.add(name, address, f.options.Now()) {
 		return

@@ -28,7 +28,8 @@ func (s *session) journalRefusal(target *Target, refusals []*fleetv1.Refusal) {
 	s.journalEvent(journal.NodeRefused, s.name, text)
 }
 
-// Each node may journal maxNodeEvents per eventWindow, so that it cannot crowd out other nodes' events.
+// Each node may add at most maxNodeEvents events to the journal per eventWindow, so that it cannot crowd out
+// other nodes' events.
 const (
 	maxNodeEvents = 30
 	eventWindow   = 10 * time.Second

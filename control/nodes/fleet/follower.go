@@ -288,7 +288,8 @@ func (f *Fleet) endNode(m *replicav1.EndNode) {
 	f.endLocal(m.GetName(), m.GetBootId(), m.GetTwice())
 }
 
-// endLocal closes a local session. The caller must hold mu.
+// endLocal closes the named node's local session if its boot ID matches. The session ends with
+// ErrDuplicateIdentity if twice is set, and with ErrReplaced otherwise. The caller must hold mu.
 func (f *Fleet) endLocal(name, bootID string, twice bool) {
 	s := f.sessions[name]
 	switch {
@@ -350,7 +351,8 @@ func reportOf(n Node) *replicav1.NodeReport {
 	}
 }
 
-// receiveStatus applies size limits to the report's status, which is shared and immutable afterwards.
+// receiveStatus applies size limits to the status in a node report. The status is shared afterwards and must not
+// be modified.
 func receiveStatus(r *replicav1.NodeReport) {
 	status := r.GetStatus()
 	if status == nil { // from a 0.1.0 follower

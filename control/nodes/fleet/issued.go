@@ -59,7 +59,7 @@ type removedEntry struct {
 const (
 	// maxRemovals limits the removal history. A node that is further behind receives the full key list.
 	maxRemovals = 1000
-	// maxIssuedUpdates limits the update cache. Nodes rarely need different updates.
+	// maxIssuedUpdates limits the number of cached updates. Nodes rarely need different updates.
 	maxIssuedUpdates = 100
 )
 
@@ -132,16 +132,16 @@ func (u *sharedIssued) messages(of *issuedEntries, since uint64) []*fleetv1.ToNo
 	return u.parts
 }
 
-// issuedState identifies the last change that a node has received.
+// issuedState identifies the last change to the issued certificates that a node has received.
 type issuedState struct {
 	epoch, number uint64
-	// sent is set if this control node sent the change. In that case number comes from the same store and
-	// remains comparable across epochs.
+	// sent is set if this control node sent the change. In that case the change number comes from this control
+	// node's store and remains comparable across epochs.
 	sent bool
 }
 
-// lacksIssued reports whether a node is missing changes, and returns the last change it received. A node that
-// received newer changes from another control node is up to date.
+// lacksIssued reports whether a node is missing changes, and returns the number of the last change that the node
+// received. A node that received newer changes from another control node is up to date.
 func (i *issuedEntries) lacksIssued(has issuedState) (since uint64, lacks bool) {
 	switch {
 	case has.epoch == i.Epoch:

@@ -156,7 +156,7 @@ type refusal struct {
 	retry    time.Time
 }
 
-// blocks reports whether the node refused t too recently for it to be offered again.
+// blocks reports whether the node refused t so recently that t must not be offered again yet.
 func (r *refusal) blocks(t *Target, now time.Time) bool {
 	return r != nil && r.target == t && now.Before(r.retry)
 }

@@ -29,7 +29,7 @@ const (
 	Member               // in a cluster
 )
 
-// Peer is the response from one address in a polling round.
+// Peer is the response received from one address in a bootstrap polling round.
 type Peer struct {
 	Address string
 	// Name is the control node's name. Instance is a random per-process ID, so it changes after a restart or

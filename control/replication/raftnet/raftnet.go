@@ -170,7 +170,8 @@ func (l *Listener) end(h *handshake) {
 	l.handshakes = slices.DeleteFunc(l.handshakes, func(other *handshake) bool { return other == h })
 }
 
-// oldestOfBusiest returns the index of the oldest handshake among the clients with the most handshakes.
+// oldestOfBusiest returns the index of the oldest handshake that belongs to a client with the most pending
+// handshakes.
 func oldestOfBusiest(all []*handshake) int {
 	counts, most := map[netip.Prefix]int{}, 0
 	for _, h := range all {
@@ -194,7 +195,7 @@ func clientOf(remote net.Addr) netip.Prefix {
 	return client
 }
 
-// handshake completes a handshake and passes the connection to Accept.
+// handshake completes the TLS handshake and passes the connection to Accept.
 func (l *Listener) handshake(h *handshake) {
 	plain := h.conn
 	secured := tls.Server(plain, l.config)

@@ -46,7 +46,7 @@ type Machine struct {
 	Go        string    `json:"go"`
 }
 
-// ThisMachine describes a run that starts now.
+// ThisMachine returns a description of this machine and the current time, for a benchmark report.
 func ThisMachine() Machine {
 	return Machine{time.Now().UTC(), runtime.NumCPU(), proc.ProcessorName(), runtime.Version()}
 }

@@ -14,7 +14,7 @@ const (
 	benchSecret = "0123456789abcdef0123456789abcdef"
 )
 
-// authScenarios compare the small GET with and without authentication.
+// authScenarios returns variants of the small GET scenario s that use basic and JWT authentication.
 func authScenarios(s scenario) (all []scenario) {
 	for _, kind := range []struct{ name, option, credentials, file, content string }{
 		{
@@ -36,7 +36,7 @@ func benchKeys() string {
 		base64.RawURLEncoding.EncodeToString([]byte(benchSecret)))
 }
 
-// benchToken returns a token that is valid until 2100.
+// benchToken returns a JWT that is valid until the year 2100.
 func benchToken() string {
 	encode := base64.RawURLEncoding.EncodeToString
 	signed := encode([]byte(`{"alg":"HS256","kid":"bench"}`)) + "." + encode([]byte(`{"sub":"bench","aud":"bench","exp":4102444800}`))

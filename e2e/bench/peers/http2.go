@@ -196,8 +196,8 @@ func (c *http2Client) stream(f http2.Frame) (*http2Stream, error) {
 	return nil, errors.New("frame on unknown stream")
 }
 
-// ended does nothing unless last is true. It then validates and records the stream's response, and starts the
-// next request, if any.
+// ended validates and records the stream's response and starts the next request, if any. It does nothing unless
+// last is true.
 func (c *http2Client) ended(id uint32, s *http2Stream, last bool) error {
 	if !last {
 		return nil

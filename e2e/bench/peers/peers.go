@@ -176,7 +176,7 @@ func findPeers(ctx context.Context, dir string, names *regexp.Regexp) (found []p
 	return found, missing, nil
 }
 
-// lookPath also searches /usr/sbin, which is not on every user's PATH.
+// lookPath is like exec.LookPath but also searches /usr/sbin, which is not on every user's PATH.
 func lookPath(name string) (string, error) {
 	if path, err := exec.LookPath(name); err == nil {
 		return path, nil

@@ -145,7 +145,8 @@ func (r *report) ratio(scenario, peer string, others ...string) float64 {
 	return median(r.ratios(scenario, peer, others...))
 }
 
-// ratios returns the ratio in each round with a result.
+// ratios returns, for each round, the ratio of peer's cost to the lowest cost among others. Rounds without
+// results are skipped.
 func (r *report) ratios(scenario, peer string, others ...string) (ratios []float64) {
 	for round := range r.Rounds {
 		cost := r.costIn(round+1, scenario, peer)

@@ -42,7 +42,7 @@ type scenario struct {
 	backends int
 	// A PyServe route option, in YAML.
 	option string
-	// Files next to PyServe's config, by name.
+	// Files to create in the directory of PyServe's config, keyed by file name.
 	files map[string]string
 	// Whether PyServe writes an access log.
 	accessLog bool
@@ -92,7 +92,7 @@ func upload(size int) exchange {
 
 func message(size int) exchange { return exchange{path: echoPath, body: pattern(size)} }
 
-// plain is the baseline for the option and scaling scenarios.
+// plain names the baseline scenario that the option and scaling scenarios are compared with.
 const plain = "small-64"
 
 // scenarios returns all scenarios, in the order of the measurements and tables.

@@ -18,7 +18,7 @@ func (s summary) mark() string {
 	return ""
 }
 
-// times formats a ratio, or a dash if there is none.
+// times formats a ratio, or returns a dash if the ratio is 0.
 func times(ratio float64) string {
 	if ratio == 0 {
 		return "–"
@@ -26,7 +26,7 @@ func times(ratio float64) string {
 	return fmt.Sprintf("%.2f", ratio)
 }
 
-// figure formats a number to about three significant digits, or a dash if there is none.
+// figure formats v to about three significant digits. It returns a dash if v is zero.
 func figure(v float64) string {
 	switch {
 	case v == 0:

@@ -15,7 +15,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// routes is the number of routes. One of them is broken.
+// routes is the number of routes in the benchmark config. One of the routes is deliberately broken.
 const routes = 10
 
 // document writes a config file and returns its path. If non-nil, change may replace a route's port or add

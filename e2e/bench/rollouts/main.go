@@ -76,7 +76,7 @@ type cluster struct {
 	addresses []string // node addresses
 }
 
-// readyTimeout bounds the start of all nodes, which share this machine.
+// readyTimeout is the maximum time to wait for all nodes to become ready. The nodes share this machine.
 const readyTimeout = 3 * time.Minute
 
 func startCluster(ctx context.Context, dir string, o options, b *backends) (*cluster, error) {

@@ -18,7 +18,7 @@ type applies struct {
 	Document int `json:"document_bytes"`
 }
 
-// applyRound is one apply.
+// applyRound holds the measurements of one apply.
 type applyRound struct {
 	phases
 	// Time from the apply call until the first and the last node served the revision.

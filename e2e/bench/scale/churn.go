@@ -233,7 +233,7 @@ func (f *changingFleet) replaceOne(r *churns, i int) error {
 	return f.restartStopped()
 }
 
-// restartStopped restarts the stopped nodes that have returns set, once their processes have exited.
+// restartStopped restarts the stopped nodes whose returns field is set, once their processes have exited.
 func (f *changingFleet) restartStopped() error {
 	var errs []error
 	f.leaving = slices.DeleteFunc(f.leaving, func(n *changingNode) bool {

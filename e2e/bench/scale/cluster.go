@@ -136,7 +136,7 @@ func (c *cluster) settle(ctx context.Context, document []byte) error {
 		first.connect()
 	}
 	if err := poll(ctx, 5*time.Millisecond, func() (bool, error) { return c.fleet.connected.Load() == 1, nil }); err != nil {
-		return fmt.Errorf("wait until only one node is connected: %w", err)
+		return fmt.Errorf("waiting until only one node is connected: %w", err)
 	}
 	err := poll(ctx, 100*time.Millisecond, func() (bool, error) {
 		_, err := c.operator.apply(ctx, document, time.Now())

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// document returns a config with the given number of routes. All use the backend host:port, except the middle
-// route, which uses port middle and is the one that the benchmark changes.
+// document returns a config with the given number of routes. All routes use the backend host:port, except the
+// route in the middle of the list, whose port is given by middle. That is the route that the benchmark changes.
 func document(routes, middle int, host string, port int) []byte {
 	var b bytes.Buffer
 	b.WriteString("server:\n  reverse_proxy:\n")

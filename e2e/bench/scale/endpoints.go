@@ -162,7 +162,7 @@ func (f *fakeConsul) delivered() (bool, error) {
 	return len(f.pending) == 0, nil
 }
 
-// measureEndpoints changes a small and a large service continuously.
+// measureEndpoints measures continuous endpoint churn in a small and a large service.
 func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
 	nodes := min(slices.Max(b.options.nodes), endpointNodes)
 	return b.measureServices(ctx, r,
@@ -256,7 +256,7 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	}
 	first := &load{url: "http://" + node.listen + "/", client: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}}
 	if err := poll(ctx, 10*time.Millisecond, func() (bool, error) { return first.get() == nil, nil }); err != nil {
-		return fmt.Errorf("wait for the node's endpoints: %w", err)
+		return fmt.Errorf("waiting for the node's endpoints: %w", err)
 	}
 	reference, err := c.startStandaloneNode(ctx, "reference", fmt.Sprintf(
 		"server: {reverse_proxy: [{path: /, health_check: {type: none}, backends: ['127.0.0.1:%d']}]}", backend.port))
@@ -321,7 +321,7 @@ func (e *endpointChurn) run(
 	e.Churning.add(samples, middle, time.Now())
 	e.Reference.add(otherSamples, middle, time.Now())
 	if err := poll(ctx, 10*time.Millisecond, source.delivered); err != nil {
-		return fmt.Errorf("wait for delivery of the last endpoint change: %w", err)
+		return fmt.Errorf("waiting for delivery of the last endpoint change: %w", err)
 	}
 	e.Delays = slices.Sorted(slices.Values(source.delays))
 	return nil

@@ -225,7 +225,7 @@ func awaitControls(ctx context.Context, controls []*cluster) (leader *cluster, e
 		return leader.operator.converged(ctx)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("wait until all control nodes are up to date: %w", err)
+		return nil, fmt.Errorf("waiting until all control nodes are up to date: %w", err)
 	}
 	return leader, nil
 }

@@ -50,7 +50,7 @@ func (c *counter) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Conte
 func (c *counter) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
 func (c *counter) HandleConn(context.Context, stats.ConnStats)                       {}
 
-// HandleRPC is called for each event of a stream.
+// HandleRPC is called for each gRPC stats event on a stream.
 func (c *counter) HandleRPC(_ context.Context, s stats.RPCStats) {
 	if in, ok := s.(*stats.InPayload); ok {
 		c.bytes.Add(int64(in.WireLength))
@@ -188,7 +188,8 @@ func poll(ctx context.Context, every time.Duration, check func() (bool, error)) 
 // enrollConcurrency is the number of concurrent enrollments.
 const enrollConcurrency = 16
 
-// grow enrolls nodes until the fleet has count of them. trust verifies the control node's certificate.
+// grow enrolls nodes until the fleet has count nodes. trust is the TLS config that verifies the control node's
+// certificate.
 func (f *lightFleet) grow(ctx context.Context, count int, token string, trust *tls.Config) error {
 	conn, err := grpc.NewClient("passthrough:///"+f.addresses[0], grpc.WithTransportCredentials(credentials.NewTLS(trust)))
 	if err != nil {

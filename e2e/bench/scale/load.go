@@ -61,7 +61,7 @@ const (
 // sample holds the start and end times of a request.
 type sample struct{ from, until time.Time }
 
-// load sends requests for one URL.
+// load is a load generator that sends requests to one URL.
 type load struct {
 	url    string
 	client *http.Client

@@ -112,7 +112,8 @@ func unlessSet[T any](given bool, value, short T) T {
 	return short
 }
 
-// parseCounts parses and sorts a list of numbers.
+// parseCounts parses a comma-separated list of numbers between 1 and most, and returns them sorted and
+// deduplicated.
 func parseCounts(list string, most int) ([]int, error) {
 	var counts []int
 	for text := range strings.SplitSeq(list, ",") {

@@ -18,8 +18,8 @@ type closedSocket struct {
 	reopened  bool // the client reconnected to another node
 }
 
-// socketClients hold many idle WebSockets to one node. When one is closed, its client reconnects to another
-// node.
+// socketClients holds many idle WebSocket connections to one node. When a connection is closed, its client
+// reconnects to another node.
 type socketClients struct {
 	path, node string
 	otherNodes []string // used in turn

@@ -127,8 +127,8 @@ type event struct {
 	}
 }
 
-// events opens the event stream for labeled containers. It requests events since the call began, because the
-// daemon responds before it subscribes.
+// events opens the event stream for labeled containers. It requests all events since the start of the call,
+// because the Docker daemon sends its response before it subscribes to events.
 func (c *client) events(ctx context.Context) (io.ReadCloser, error) {
 	now := time.Now()
 	response, err := c.get(ctx, "/events", url.Values{

@@ -1,6 +1,6 @@
-// Package docker watches the local Docker daemon for containers labeled pyserve.service. It finds their
-// addresses and states; the control plane, or a standalone node, makes them members of services. Labels never
-// create routes.
+// Package docker watches the local Docker daemon for containers labeled pyserve.service and reports their
+// addresses and states. The control plane, or a standalone node, then adds the containers to services. Labels
+// never create routes.
 //
 // Call [New], then [Watcher.Run] in a goroutine.
 package docker
@@ -159,8 +159,8 @@ func readEvents(ctx context.Context, stream io.Reader, events chan<- event) erro
 	}
 }
 
-// resync replaces the members with the daemon's list. If the list is suddenly empty and no events explain it,
-// the members are kept for a grace period.
+// resync replaces the members with the Docker daemon's container list. If the list is suddenly empty and no
+// events explain the change, the members are kept for a grace period.
 func (w *Watcher) resync(ctx context.Context) error {
 	ids, err := w.client.list(ctx)
 	if err != nil {

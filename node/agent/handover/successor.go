@@ -102,7 +102,7 @@ func withoutHandover(env []string) []string {
 	return slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, environment+"=") })
 }
 
-// run starts the process. wait must block until it exits.
+// run starts the new process. The wait callback must block until that process exits.
 func (s *Successor) run(wait func()) error {
 	output, input, err := os.Pipe()
 	if err != nil {

@@ -108,8 +108,9 @@ func (s *Service) WatchStatus(
 	}
 }
 
-// status reports the cluster as converged if every node serves the same release as this one. A node does not
-// know the desired release, and cannot list nodes that joined after the last control node was lost.
+// status returns the cluster status. The cluster counts as converged if every node serves the same release as
+// this node, because a node does not know the desired release. The status omits nodes that joined after the last
+// control node was lost.
 func (s *Service) status() *operatorv1.GetStatusResponse {
 	release := s.options.Node.Applied()
 	m := &operatorv1.GetStatusResponse{Revision: release.GetRevision(), Digest: hex.EncodeToString(release.GetDigest())}
@@ -215,7 +216,8 @@ func (s *Service) resources() (*model.Resources, error) {
 	return r, nil
 }
 
-// rowsPerMessage keeps messages well under pyservectl's size limit.
+// rowsPerMessage is the maximum number of rows per message. It keeps messages well under pyservectl's size
+// limit.
 const rowsPerMessage = 500
 
 // ListBackends returns this node's view of backend health.

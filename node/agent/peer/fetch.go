@@ -37,7 +37,7 @@ const (
 // ErrDamaged is returned if a peer sends a resource other than the requested one.
 var ErrDamaged = errors.New("resource digest does not match the manifest")
 
-// Node is a peer.
+// Node holds the name and address of a peer node.
 type Node struct {
 	Name string
 	// Address is the gossip address, host:port.
@@ -71,7 +71,7 @@ type Fetched struct {
 
 // ErrNothing is returned if no node had an acceptable release or completed the transfer. The reasons are
 // passed to Failed.
-var ErrNothing = errors.New("no peer has a newer configuration")
+var ErrNothing = errors.New("no peer has a newer config")
 
 // Fetch returns the newest acceptable bundle offered by the nodes. It queries each node's release and selects
 // the newest. It then fetches the manifest and the resources missing from Base from a node that serves that
@@ -109,7 +109,7 @@ func compareReleases(a, b *fleetv1.Release) int {
 	return cmp.Or(cmp.Compare(a.GetEpoch(), b.GetEpoch()), cmp.Compare(a.GetRevision(), b.GetRevision()))
 }
 
-// source is a node with an acceptable release.
+// source is a peer node that offers an acceptable release.
 type source struct {
 	node    Node
 	conn    *grpc.ClientConn
@@ -117,7 +117,8 @@ type source struct {
 	release *fleetv1.Release
 }
 
-// findSources dials all nodes concurrently, because an unreachable one blocks until the timeout.
+// findSources connects to the peer nodes and returns those that can supply a release. It dials concurrently,
+// because an unreachable node blocks until the timeout.
 func findSources(ctx context.Context, o FetchOptions) (sources []*source) {
 	found, failures := make([]*source, len(o.Nodes)), make([]error, len(o.Nodes))
 	var connecting sync.WaitGroup
@@ -135,7 +136,7 @@ func findSources(ctx context.Context, o FetchOptions) (sources []*source) {
 	return sources
 }
 
-// connect fetches a node's active release and verifies its signature.
+// connect dials a peer node, fetches its active release and verifies the release's signature.
 func connect(ctx context.Context, o FetchOptions, node Node) (*source, error) {
 	conn, err := dial(o.Identity, node, o.Now)
 	if err != nil {
@@ -196,7 +197,8 @@ func plainError(err error) error {
 	return err
 }
 
-// fetch is the state of a transfer. It is kept when the source node changes.
+// fetch is the state of a bundle transfer from a peer. The state is kept when the transfer switches to another
+// peer.
 type fetch struct {
 	options  FetchOptions
 	release  *fleetv1.Release
@@ -263,7 +265,7 @@ func (f *fetch) readManifest(ctx context.Context, s *source) (*bundle.Manifest, 
 	}
 }
 
-// readBodies verifies and stores each resource. Resources read before a failure are kept.
+// readBodies fetches, verifies and stores each wanted resource. Resources read before a failure are kept.
 func (f *fetch) readBodies(ctx context.Context, s *source, wanted []bundle.Sum) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // closes a partly read stream

@@ -17,7 +17,7 @@ import (
 type Certificate struct {
 	pair  tls.Certificate
 	names []string // see model.CertificateNames
-	// identity is the hash of the chain.
+	// identity is the hash of the certificate chain.
 	identity [sha256.Size]byte
 	// served caches the TLS config of the last handshake.
 	served atomic.Pointer[served]

@@ -60,7 +60,8 @@ type rawAttribute struct {
 	Value asn1.RawValue
 }
 
-// rdnSET is a relative distinguished name. The suffix makes encoding/asn1 parse it as a SET.
+// rdnSET is a relative distinguished name. The SET suffix of the type name makes encoding/asn1 parse it as an
+// ASN.1 SET.
 type rdnSET []rawAttribute
 
 // Subject formats a certificate's subject like `openssl x509 -nameopt RFC2253` and nginx's $ssl_client_s_dn, for

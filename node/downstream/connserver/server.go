@@ -117,7 +117,7 @@ func (f *Server) stopSweeperIfDrained() {
 }
 
 // DisableKeepAlives makes every subsequent response close its connection; HTTP/2 and HTTP/3 clients are sent
-// GOAWAY. It does not wait.
+// GOAWAY. It does not wait for connections to close.
 func (f *Server) DisableKeepAlives() {
 	if f.leaving.Swap(true) {
 		return

@@ -164,7 +164,7 @@ func (c *conn) sleepEarly() bool {
 	return c.asleep
 }
 
-// beginIdle starts the idle timeout.
+// beginIdle starts the idle timeout. It returns false if the previous deadline has already expired.
 func (c *conn) beginIdle() bool {
 	c.idleSince = c.server.After(deadline.Interval) // when the sweeper would notice
 	c.idleDeadline = c.server.After(c.server.idleTimeout())

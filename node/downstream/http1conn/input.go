@@ -78,7 +78,7 @@ func (in *input) compact() {
 	in.next, in.end, in.filled = in.headEnd, in.headEnd, in.headEnd+copy(in.buf[in.headEnd:], rest)
 }
 
-// growTo reallocates buf with the given size, keeping only the head.
+// growTo reallocates in.buf with the given size, keeping only the request head.
 func (in *input) growTo(size int) {
 	larger := make([]byte, size)
 	copy(larger, in.buf[:in.headEnd])

@@ -184,7 +184,7 @@ func (c *conn) sendFirst(a *proxy.Response, how delivery) *proxy.Failure {
 	return c.write(out)
 }
 
-// sendStored is like sendFirst for a body in the cache, which it does not copy.
+// sendStored is like sendFirst, but sends a cached body without copying it.
 func (c *conn) sendStored(a *proxy.Response) *proxy.Failure {
 	c.x.BeginResponse(a.Status)
 	if _, err := c.tcp.WriteMore(c.in.out); err != nil {

@@ -87,7 +87,8 @@ func (s *Server) SweepSleepers(done <-chan struct{}) {
 	}
 }
 
-// CloseSleepers closes the sleeping connections and any that go to sleep later. It does not wait.
+// CloseSleepers closes the sleeping connections and any that go to sleep later. It does not wait for them to
+// close.
 func (s *Server) CloseSleepers() {
 	s.sleepers.closed.Store(true)
 	s.sleepers.sweep(math.MaxInt64)

@@ -97,7 +97,8 @@ func (l *sleepers) idleConns(latest int64) (idle []multiplex.IdleConn) {
 	return idle
 }
 
-// close closes the connection of s if it is still asleep in the idle period that began at since.
+// close closes the connection of s if it is still asleep in the idle period that began at since, and reports
+// whether it did.
 func (l *sleepers) close(s *session, since int64) bool {
 	l.mu.Lock()
 	removed := s.index != 0 && s.idleSince == since && l.remove(s)

@@ -30,7 +30,8 @@ func (c *conn) splice(a *proxy.Response, how delivery) (moved bool, f *proxy.Fai
 	return moved, nil
 }
 
-// spliceMore forwards one piece. more is false if splice is unavailable or the body ended at EOF.
+// spliceMore splices the next part of the response body to the client. more is false if splice is unavailable or
+// the body ended at EOF.
 func (c *conn) spliceMore(m *splice.Mover, from proxy.Body) (more bool, f *proxy.Failure) {
 	x, body := c.x, &from.Buffer().Body
 	if f := x.ArmBody(); f != nil {

@@ -19,8 +19,8 @@ func (c *conn) waitReady() error {
 	return c.wait.WaitFunc(c.ready)
 }
 
-// takeReady reads without blocking. If there is no data, it returns false to be called again later. The
-// connection acquires an exchange with the first byte.
+// takeReady reads from fd without blocking. If there is no data, it returns false so that it is called again
+// when fd is readable. The connection holds an exchange from the first byte of a request.
 func (c *conn) takeReady(fd uintptr) bool {
 	if c.x == nil {
 		c.acquireExchange()

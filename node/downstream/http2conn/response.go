@@ -54,7 +54,7 @@ func (s *stream) SendInterim(status int, _, header []byte) error {
 	return err
 }
 
-// leave sends GOAWAY with this response if the connection should close.
+// leave sends GOAWAY along with this response if the server's Leaving flag is set or the connection is stale.
 func (s *stream) leave() {
 	if s.conn.server.Leaving.Load() || s.conn.stale != nil && s.conn.stale() {
 		s.conn.GoAway()
@@ -123,7 +123,8 @@ func (s *stream) sendNow(data []byte, end bool, trailer []byte) error {
 	return nil
 }
 
-// sendHeld sends a response that was held back for an unfinished request, without ending the stream.
+// sendHeld sends a response that was buffered because the request body was incomplete. It does not end the
+// stream.
 func (s *stream) sendHeld() error {
 	if !s.open || s.begun {
 		return nil

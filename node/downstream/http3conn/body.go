@@ -22,8 +22,8 @@ const (
 	maxEarly = 16 << 10
 	// earlyTime is the maximum time to wait for the end of a short request body before the request is handled.
 	earlyTime = time.Millisecond
-	// endTime replaces earlyTime for methods that usually have no body, since only the end of the stream
-	// confirms that the body is absent.
+	// endTime is used instead of earlyTime for methods that usually have no body, since only the end of the
+	// stream confirms that the body is absent.
 	endTime = 100 * time.Millisecond
 )
 

@@ -86,7 +86,7 @@ func (c *conn) fail(err error) {
 	}
 }
 
-// enter counts a request. It returns false after the final GOAWAY.
+// enter registers a new request on stream id. It returns false if the final GOAWAY has been sent.
 func (c *conn) enter(id quic.StreamID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

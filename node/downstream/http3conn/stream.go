@@ -129,7 +129,8 @@ func (t *stream) abort(code quic.StreamErrorCode) {
 	t.quic.CancelWrite(code)
 }
 
-// finish closes the stream. A non-nil err means that the request could not be handled.
+// finish closes the stream. err is non-nil if the request could not be handled, and failure is the proxy's
+// failure, if any.
 func (t *stream) finish(failure *proxy.Failure, err error) {
 	switch {
 	case err != nil:

@@ -45,8 +45,8 @@ type clientAuth struct {
 
 func authOf(config *tls.Config) clientAuth { return clientAuth{config.ClientAuth, config.ClientCAs} }
 
-// mustClose returns the mustClose callback for ConnServer. The callback reports whether TLS has been disabled,
-// the client authentication settings have changed, or the other callback returns true.
+// mustClose returns the ConnServer callback that decides whether to close a connection. The callback returns
+// true if TLS has been disabled, if the client authentication settings have changed, or if other returns true.
 func (a clientAuth) mustClose(latest func() *tls.Config, other func() bool) func() bool {
 	return func() bool {
 		config := latest()

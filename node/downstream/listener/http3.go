@@ -116,7 +116,7 @@ func (h *HTTP3) IsClosed() bool {
 // Address returns the bound host:port.
 func (h *HTTP3) Address() string { return h.socket.packets.LocalAddr().String() }
 
-// Start accepts connections until StopAccepting.
+// Start starts accepting connections in the background, until StopAccepting is called.
 func (h *HTTP3) Start() error {
 	if err := h.socket.serve(h); err != nil {
 		return err

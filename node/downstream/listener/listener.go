@@ -44,7 +44,7 @@ type ConnServer interface {
 	// calls resume when tcp becomes readable, including through CloseRead, or immediately if parking is
 	// unsupported. resume continues serving and reports whether to park again.
 	Serve(conn net.Conn, tcp *socket.Conn, client netip.Addr, mustClose func() bool) (resume func() (idle bool))
-	// ServeHTTP2 is like Serve, for a connection that negotiated HTTP/2. It never parks.
+	// ServeHTTP2 is like Serve, for a connection that negotiated HTTP/2. It never parks the connection.
 	ServeHTTP2(conn *tls.Conn, client netip.Addr, mustClose func() bool)
 	// GoAway sends GOAWAY on the current HTTP/2 connections. It does not wait.
 	GoAway()

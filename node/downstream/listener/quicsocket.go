@@ -36,8 +36,8 @@ var (
 	errNoCapacity = errors.New("no capacity for more connections")
 )
 
-// quicSocket is a UDP socket and its QUIC connections. Several HTTP3 values can share it; the latest accepts
-// new connections.
+// quicSocket is a UDP socket and its QUIC connections. Several HTTP3 listeners can share the socket; the newest
+// listener accepts new connections.
 type quicSocket struct {
 	packets     *packetConn
 	transport   *quic.Transport
@@ -162,7 +162,7 @@ func (s *quicSocket) serve(h *HTTP3) error {
 	return nil
 }
 
-// stop rejects new connections if h is the current acceptor.
+// stop makes the socket reject new connections if h is the listener that currently accepts them.
 func (s *quicSocket) stop(h *HTTP3) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,7 +251,7 @@ func (s *quicSocket) selectConfig(hello *tls.ClientHelloInfo) (*tls.Config, erro
 	return config.GetConfigForClient(hello)
 }
 
-// accept runs until the socket is closed.
+// accept accepts QUIC connections until the socket is closed.
 func (s *quicSocket) accept(listener *quic.Listener) {
 	for {
 		conn, err := listener.Accept(context.Background())

@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// delaysOthers reports whether a client has been silent for maxQueuedSilence since connecting while others
-// wait in the accept queue.
+// delaysOthers reports whether a client has sent no data for maxQueuedSilence since connecting, while other
+// connections wait in the accept queue.
 func (l *Listener) delaysOthers(tcp *socket.Conn) bool {
 	var silence time.Duration
 	_ = tcp.ReadFunc(func(fd uintptr) (done bool) { // fails only if the connection is closed

@@ -28,7 +28,8 @@ func (l *Listener) dispatch(a acceptedConn) {
 	}
 }
 
-// runWorker serves the connection a, then further dispatched connections until the worker must exit.
+// runWorker serves its initial connection, then serves further dispatched connections until the worker must
+// exit.
 func (l *Listener) runWorker(a acceptedConn) {
 	for serving := true; serving; a, serving = l.idleWorkers.wait() {
 		l.serve(a)

@@ -10,7 +10,7 @@ import (
 // Unknown is the length of a body that has not been fully received.
 const Unknown = -1
 
-// maxDigits exceeds the number of digits in any valid length.
+// maxDigits exceeds the number of digits in any valid Content-Length.
 const maxDigits = 40
 
 // Length returns the declared Content-Length, or Unknown.

@@ -48,7 +48,7 @@ func (a *apiKey) authenticate(r *Request) (Identity, *Refusal) {
 	return Identity{User: name}, nil
 }
 
-// find returns the request's key. The header takes precedence.
+// find returns the request's API key. A key in the header takes precedence over a key in the query string.
 func (a *apiKey) find(r *Request) ([]byte, error) {
 	if a.header != "" {
 		if at := r.Lookup(a.header, 0); at >= 0 {

@@ -60,7 +60,7 @@ func (l *hashLimit) acquire(address netip.Addr) bool {
 	}
 }
 
-// release passes the slot to the next client.
+// release frees a password check slot, handing it to the next waiting client in round-robin order.
 func (l *hashLimit) release() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -75,7 +75,9 @@ func (l *hashLimit) release() {
 	turn <- true
 }
 
-// enqueue queues a request. It returns nil if the limit is reached and no other client has a longer queue.
+// enqueue queues a request and returns a channel that reports whether the request is admitted. At the queue
+// limit, it evicts the newest request of the client with the longest queue, or returns nil if no other client
+// has a sufficiently longer queue.
 func (l *hashLimit) enqueue(address netip.Addr) chan bool {
 	own := l.client(address)
 	if l.waiting == maxWaiting {

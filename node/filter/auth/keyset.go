@@ -16,7 +16,7 @@ const (
 	refreshAfter = 5 * time.Minute
 	// fetchPause is the minimum interval between fetches, so that tokens with bogus key IDs cannot flood the issuer.
 	fetchPause = 30 * time.Second
-	// firstFetchPause replaces fetchPause until the first successful fetch.
+	// firstFetchPause is the minimum interval between key set fetches until the first fetch succeeds.
 	firstFetchPause = 2 * time.Second
 	// maxStaleAge is how long stale keys remain in use while the issuer is unavailable.
 	maxStaleAge = 24 * time.Hour
@@ -68,7 +68,8 @@ func (s *keySet) get(now time.Time) (*fetchedKeys, error) {
 	return keys, nil
 }
 
-// refresh fetches the keys, subject to fetchPause, and returns the latest snapshot.
+// refresh fetches a remote key set, unless the last fetch started too recently (see fetchPause), and returns the
+// latest snapshot.
 func (s *keySet) refresh(now time.Time) *fetchedKeys {
 	if s.source.isRemote() {
 		if pending := s.startFetch(now); pending != nil {

@@ -90,7 +90,8 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 	}
 }
 
-// serviceFailure returns the refusal for a missing or invalid service response.
+// serviceFailure returns the Refusal to send when the authentication service does not respond or its response is
+// invalid.
 func serviceFailure(err error) *Refusal {
 	status, message := http.StatusBadGateway, "The authentication service failed."
 	var netErr net.Error
@@ -120,7 +121,7 @@ var (
 	}
 )
 
-// forwards reports whether the service receives header i of r.
+// forwards reports whether header i of r is forwarded to the authentication service.
 func (f *forwardAuth) forwards(r *Request, i int) bool {
 	field, name := r.List()[i], strings.ToLower(string(r.Name(i)))
 	folded := strings.ReplaceAll(name, "_", "-") // CGI and WSGI applications cannot tell the two apart
@@ -138,7 +139,7 @@ func (f *forwardAuth) forwards(r *Request, i int) bool {
 	return name == folded && !fromProxy && !strings.HasPrefix(name, "x-original-") && !slices.Contains(forwardedIfListed, name)
 }
 
-// header returns the headers for the service.
+// header returns the request headers to send to the forward auth service.
 func (f *forwardAuth) header(r *Request) http.Header {
 	h := make(http.Header, r.Len()+12)
 	for i := range r.List() {

@@ -7,8 +7,9 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Select returns the coding with the highest quality in Accept-Encoding; the policy's order breaks ties. It returns 0
-// if the client accepts none, or prefers an uncompressed body (RFC 9110 section 12.5.3).
+// Select returns the content coding with the highest quality value in Accept-Encoding; the policy's order breaks
+// ties. It returns 0 if the client accepts none of the policy's codings or prefers an uncompressed body (RFC
+// 9110 section 12.5.3).
 func (p *Policy) Select(r *http1.Request) Coding {
 	if !r.Has(http1.AcceptEncoding) || hasDirective(&r.Head, "no-transform") { // RFC 9111 section 5.2.1.6
 		return 0

@@ -53,7 +53,7 @@ func (e Encoder) Release() {
 // windowBits is the base-2 logarithm of the zstd and Brotli window size in bytes, which determines their memory use.
 const windowBits = 17
 
-// Memory returns the size of an encoder in bytes.
+// Memory returns the memory usage in bytes of an encoder for the content coding c.
 func Memory(c Coding) int {
 	if c == resourcev1.Coding_CODING_ZSTD {
 		return 1 << 20

@@ -36,9 +36,10 @@ func AcceptIn(head []byte) string {
 	return strings.Join(list, ",")
 }
 
-// preferred returns the media type with the highest quality in accept (RFC 9110 section 12.5.1), or the argument
-// first if the client has no preference. Ties go to an explicit type over a wildcard, and then to the type
-// listed earlier, because many JSON clients send "application/json, text/plain, */*".
+// preferred returns the media type with the highest quality in accept (RFC 9110 section 12.5.1). If the client
+// has no preference, it returns the default media type passed in first. Ties go to an explicit type over a
+// wildcard, and then to the type listed earlier, because many JSON clients send "application/json, text/plain,
+// */*".
 func preferred(accept, first string) string {
 	ranges := parseAccept(accept)
 	best, chosen := acceptRange{}, first
@@ -97,7 +98,8 @@ func parseAccept(list string) []acceptRange {
 	return out
 }
 
-// bestRange returns the most specific range that matches kind. Its quality overrides a wildcard's.
+// bestRange returns the most specific media range that matches kind. A specific range takes precedence over a
+// wildcard, regardless of their quality values.
 func bestRange(ranges []acceptRange, kind string) (best acceptRange, ok bool) {
 	major, _, _ := strings.Cut(kind, "/")
 	for _, a := range ranges {

@@ -43,7 +43,7 @@ type Counts struct {
 
 type counters struct{ sent, dropped, failed atomic.Uint64 }
 
-// Target is a route's mirror. It is safe for concurrent use.
+// Target is the destination of a route's mirrored requests. It is safe for concurrent use.
 type Target struct {
 	backend *upstream.Backend
 	percent uint32

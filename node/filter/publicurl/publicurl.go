@@ -30,8 +30,8 @@ type Mapping struct {
 
 	// BackendPrefix replaces Prefix in the backend's paths, on a route that rewrites paths.
 	BackendPrefix string
-	// Forward maps a public path to the backend's, or reports false if the route does not forward it. If Forward is
-	// nil, Prefix is stripped.
+	// Forward maps a public path to the backend path, or reports false if the route does not forward the path.
+	// If Forward is nil, Prefix is stripped.
 	Forward func(path []byte) ([]byte, bool)
 
 	// OtherRoute reports whether a normalized public path belongs to another route. It is nil if there are no
@@ -163,7 +163,7 @@ func (m *Mapping) AppendBackend(out, ref []byte) []byte {
 	return append(append(out, path...), queryAndFragment(rest)...)
 }
 
-// forward maps a public path to the backend's, or reports false if it is outside the route.
+// forward maps a public path to the backend path. It returns false if the path is outside the route.
 func (m *Mapping) forward(path []byte) ([]byte, bool) {
 	prefix := m.Prefix
 	if m.OuterPrefix != "" && isBelow(path, m.OuterPrefix) { // the proxy in front does not translate Destination

@@ -115,7 +115,8 @@ func (a *Allocator) Allocate(node uint64, r QuotaRequest, now time.Duration) (Gr
 	return Grant{Allowed: uint32(allowed), ResetAfter: time.Duration(max(0, k.tat-int64(now)-reserved*a.emission))}, true
 }
 
-// use records a node's reported usage, and releases the remainder of its last grant and all expired claims.
+// use records a node's reported usage, and releases the unused part of that node's last grant and all expired
+// quota claims.
 func (k *quota) use(a *Allocator, node uint64, r QuotaRequest, now int64) {
 	used := min(int64(r.Used), 2*a.fill/a.emission)
 	for i, c := range k.claims {
@@ -128,7 +129,7 @@ func (k *quota) use(a *Allocator, node uint64, r QuotaRequest, now int64) {
 	_, reserved := k.totals()
 	// Another node may have owned the key in the meantime.
 	k.tat = max(k.tat, now, now+min(max(int64(r.ResetAfter), 0), a.fill)+reserved*a.emission)
-	// Cap the TAT, so that an incorrect usage report cannot block a key for long.
+	// Cap the theoretical arrival time, so that an incorrect usage report cannot block a key for long.
 	k.tat = min(k.tat+used*a.emission, max(k.tat, now+maxDebt(a.fill, int(a.nodes.Load()))))
 }
 

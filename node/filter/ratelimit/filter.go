@@ -22,7 +22,7 @@ var (
 	clockStart = time.Now()
 )
 
-// Clock converts a time to the limiters' clock.
+// Clock converts now to the rate limiters' time base: the duration since clockStart.
 func Clock(now time.Time) time.Duration { return now.Sub(clockStart) }
 
 // Filter is a route's rate_limit option.
@@ -35,7 +35,7 @@ type Filter struct {
 	policy   string // value of the RateLimit-Policy header
 }
 
-// NewFilter compiles the option for the named route.
+// NewFilter compiles the rate_limit option of the named route.
 func NewFilter(route string, r *resourcev1.RateLimit) (*Filter, error) {
 	rate := Rate{Requests: r.GetRequests(), Per: r.GetPer().AsDuration(), Burst: r.GetBurst()}
 	if rate.Requests == 0 || rate.Burst == 0 || rate.Per < time.Duration(rate.Requests) {

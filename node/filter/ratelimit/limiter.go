@@ -33,7 +33,7 @@ func (r Rate) EmissionInterval() time.Duration { return max(1, r.Per/time.Durati
 // Fill returns the time an exhausted key takes to regain its full burst.
 func (r Rate) Fill() time.Duration { return r.EmissionInterval() * time.Duration(r.Burst) }
 
-// Result is the state of a key after a request.
+// Result is the rate limit state of a key after a request.
 type Result struct {
 	// Remaining is the number of additional requests allowed immediately.
 	Remaining uint32
@@ -44,7 +44,8 @@ type Result struct {
 }
 
 const (
-	// shards reduce lock contention between requests on different processors.
+	// shards is the number of limiter shards. Sharding reduces lock contention between requests on different
+	// processors.
 	shards = 32
 	// bucketSlots is the number of entries per bucket, chosen to fill two cache lines.
 	bucketSlots = 8

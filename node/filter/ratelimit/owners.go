@@ -68,7 +68,7 @@ func (o *Owners) find(name string) *candidate {
 	return nil
 }
 
-// owner returns the owner of key. The caller holds mu.
+// owner returns the node that owns the rate limit key. The caller holds mu.
 func (o *Owners) owner(key uint64) *candidate {
 	var owner *candidate
 	var highest uint64

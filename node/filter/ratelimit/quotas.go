@@ -71,8 +71,8 @@ func NewQuotas(r Rate, keys int) *Quotas {
 	}
 }
 
-// Allow reports whether a request is allowed, and counts it if so. key is the same on every node. nodes is the size
-// of the cluster, this node included; a single node allows the whole rate.
+// Allow reports whether a request is allowed, and counts it if so. key must be computed identically on every
+// node. nodes is the cluster size, including this node; a node that is alone may use the full rate.
 func (q *Quotas) Allow(key uint64, nodes int, now time.Duration) (Result, bool) {
 	hash := maphash.Comparable(q.seed, key) // seeded, so that a client cannot choose keys that fill one shard
 	s := &q.shards[hash%shards]
@@ -218,7 +218,8 @@ func (q *Quotas) Failed(r QuotaRequest) {
 	})
 }
 
-// Deferred records that a quota request was not sent. The next request reports its usage.
+// Deferred records that the quota request r was not sent. The usage in r is reported with the key's next quota
+// request.
 func (q *Quotas) Deferred(r QuotaRequest) { q.update(r.Key, func(k *localQuota) { k.restore(r) }) }
 
 func (k *localQuota) restore(r QuotaRequest) {
@@ -233,8 +234,8 @@ type Passed struct {
 	ByQuota, ByShare uint64
 }
 
-// Usage returns the quota metrics. The Evicted field counts requests for keys that exceed the maximum number of
-// tracked keys.
+// Usage returns the quota metrics and the counts of allowed requests by reason. Usage.Evicted counts requests
+// for keys that exceed the maximum number of tracked keys.
 func (q *Quotas) Usage(now time.Duration) (Usage, Passed) {
 	u, passed := q.local.Usage(now), Passed{}
 	for i := range q.shards {

@@ -34,7 +34,8 @@ func newReplacements(key string, list []*resourcev1.FieldReplacement) (made []re
 	return made, nil
 }
 
-// replace edits the values of the lines in out[start:]. It copies the lines once, to avoid quadratic time.
+// replace applies the replacements to the values of the header lines in out[start:]. It copies the lines once,
+// to avoid quadratic time.
 func (e *Edits) replace(out []byte, start int, v *Variables) ([]byte, error) {
 	lines := bytes.Clone(out[start:])
 	out = out[:start]

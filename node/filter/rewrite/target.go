@@ -79,8 +79,8 @@ func (t *Target) match(path []byte, v *Variables) {
 
 var rootPath = []byte("/")
 
-// AppendPath appends the rewritten form of path, which may be empty. The result may be empty or not
-// normalized.
+// AppendPath appends the rewritten form of path to out. The input path may be empty, and the rewritten path may
+// be empty or unnormalized.
 func (t *Target) AppendPath(out, path []byte, v *Variables) []byte {
 	t.match(path, v)
 	out = t.prefix.Append(out, v)

@@ -163,7 +163,8 @@ func compileNextTo(expression *regexp.Regexp, text string) (Template, error) {
 
 type parser func(text string, groups []string) (model.Template, error)
 
-// parse returns a template, and the group names by part index.
+// parse parses text as a template. groups maps the index of each template part that references a capture group
+// to the group's name.
 func parse(parser parser, text string, names []string) (out Template, groups map[int]string, err error) {
 	parsed, err := parser(text, names)
 	if err != nil {

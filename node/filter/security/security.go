@@ -1,4 +1,5 @@
-// Package security adds the headers of the security_headers option. docs/reference/responses.md explains the selection.
+// Package security adds the response headers of the security_headers option. docs/reference/responses.md
+// explains the choice of headers.
 package security
 
 import (

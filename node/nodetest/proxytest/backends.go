@@ -56,7 +56,7 @@ func (w *Witness) Site() Site {
 	return s
 }
 
-// Witnesses returns a witness for each HTTP version.
+// Witnesses returns a Witness backend for each HTTP version, keyed by version name.
 func Witnesses(t testing.TB) map[string]*Witness {
 	return map[string]*Witness{"HTTP/1.1": NewWitness(t), "HTTP/2": newHTTP2Witness(t)}
 }
@@ -113,7 +113,7 @@ func (w *Witness) Reached(t testing.TB, p *Proxy) (requests []*http.Request) {
 	return requests
 }
 
-// Silence returns a step that never responds. It closes the channel when the connection closes.
+// Silence returns a step that never responds. The step closes ended when the connection closes.
 func Silence(ended chan<- struct{}) Step {
 	return func(w *Wire) {
 		io.Copy(io.Discard, w.In)

@@ -119,7 +119,7 @@ func (w *Wire) Ended() {
 // RawGet returns a GET request for path.
 func RawGet(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" }
 
-// Sized returns a 200 response with a Content-Length and the given body.
+// Sized returns a 200 response with a Content-Length header and the given body.
 func Sized(body string) string {
 	return fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 }

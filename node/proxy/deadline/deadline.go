@@ -143,8 +143,8 @@ type Watch struct {
 	since       int64 // when the value in waits was first seen; Never once the wait is reported
 }
 
-// Arm starts a phase of t. It reports false if the previous deadline expired, in which case all blocked I/O
-// has been interrupted.
+// Arm sets timer t to expire at due, in phase p. It reports false if the previous deadline expired, in which
+// case all blocked I/O has been interrupted.
 func (w *Watch) Arm(t *Timer, p Phase, due int64) bool {
 	if t.due.Swap(word(p, due)) >= 0 {
 		return true

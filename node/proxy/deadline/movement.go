@@ -46,7 +46,7 @@ func (c *Carrier) Blocked(d time.Duration) bool {
 	return since != 0 && time.Since(time.Unix(0, since)) > d
 }
 
-// renewed reports whether t was re-armed since the last check, and whether it holds a body deadline.
+// renewed reports whether t was re-armed since the last check. active reports whether t holds a body deadline.
 func (p *progress) renewed(t *Timer, lastCheck int64) (renewed, active bool) {
 	due := t.due.Load()
 	switch Phase(due & phaseMask) {
@@ -132,8 +132,8 @@ func (s *Sweeper) socketsMoved(w *Watch, response, request bool) bool {
 	return moved
 }
 
-// clientMoved reports whether the client connection's counters have advanced. On a multiplexed connection,
-// bytes count only while they may belong to this stream.
+// clientMoved reports whether the client connection has transferred any bytes since the last check. On a
+// multiplexed connection, bytes count only while they may belong to this stream.
 func (w *Watch) clientMoved(client Traffic) bool {
 	m, carrier := &w.movement, w.Carrier
 	if carrier == nil {

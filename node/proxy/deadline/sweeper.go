@@ -12,8 +12,8 @@ import (
 const (
 	// Interval is the time between sweeps. It sets the precision of deadlines and of disconnect detection.
 	Interval = 50 * time.Millisecond
-	// After slowAfter sweeps, a request is checked only every slowSweeps sweeps, and idle connections every
-	// idleSweeps, so that 100,000 event streams do not saturate a CPU.
+	// Once a request has lasted slowAfter sweeps, it is checked only every slowSweeps sweeps. Idle connections
+	// are checked every idleSweeps sweeps. This keeps 100,000 event streams from saturating a CPU.
 	slowAfter  = 20
 	slowSweeps = 5
 	idleSweeps = 20
@@ -112,14 +112,15 @@ func (s *Sweeper) After(d time.Duration) int64 {
 // StartClosingIdle makes every later sweep close idle connections.
 func (s *Sweeper) StartClosingIdle() { s.endIdle.Store(true) }
 
-// CutRequests interrupts all requests from now on. HTTP/2 connections stay open for their tunnels.
+// CutRequests makes every later sweep interrupt all in-flight requests. HTTP/2 connections stay open for their
+// tunnels.
 func (s *Sweeper) CutRequests() { s.cutRequests.Store(true) }
 
 // CutAll interrupts all requests and closes all connections from now on. Cutting reports whether it was called.
 func (s *Sweeper) CutAll()       { s.cutAll.Store(true) }
 func (s *Sweeper) Cutting() bool { return s.cutAll.Load() }
 
-// Watch starts checking w. number selects the shard.
+// Watch starts checking w for expired deadlines. The number argument selects the shard.
 func (s *Sweeper) Watch(w *Watch, number uint32) {
 	w.shard = &s.shards[number%shardCount]
 	w.RequestEnd.Store(Never)

@@ -122,7 +122,8 @@ const (
 	missMethod = -1
 )
 
-// firstMiss returns the first condition that does not match the request, or noMiss.
+// firstMiss returns a code that identifies the first condition that the request does not match, or noMiss if all
+// conditions match.
 func (c *conditions) firstMiss(l *lookup) int {
 	if c == nil {
 		return noMiss

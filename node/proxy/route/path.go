@@ -98,8 +98,8 @@ func rewrite(dst, raw []byte, good int) ([]byte, error) {
 	return resolve(out, segment)
 }
 
-// resolve removes the segment at start if it is a dot segment, and for ".." the segment before it. The result
-// then ends in a slash.
+// resolve removes the path segment at start if it is a dot segment; for "..", it also removes the preceding
+// segment. After a removal, the result ends in a slash.
 func resolve(out []byte, start int) ([]byte, error) {
 	switch string(out[start:]) {
 	case ".":

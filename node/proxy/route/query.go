@@ -29,7 +29,7 @@ func decodedAt(text []byte, i int) (c byte, length int) {
 	return text[i], 1
 }
 
-// decodesTo reports whether text decodes to plain.
+// decodesTo reports whether the URL-encoded text decodes to plain.
 func decodesTo(text []byte, plain string) bool {
 	i := 0
 	for k := range len(plain) {

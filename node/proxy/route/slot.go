@@ -72,7 +72,8 @@ func (t *Table[T]) candidates(at slot) []candidate {
 	return t.groups[-at-1]
 }
 
-// ruleWith returns the slot's rule with exactly the given conditions, or -1.
+// ruleWith returns the number of the slot's rule whose conditions have the string form text, or -1 if there is
+// no such rule.
 func (t *Table[T]) ruleWith(at slot, text string) int32 {
 	for _, c := range t.candidates(at) {
 		if c.conditions.String() == text {
@@ -82,7 +83,7 @@ func (t *Table[T]) ruleWith(at slot, text string) int32 {
 	return -1
 }
 
-// matchSlot returns 1 + the number of the slot's first matching rule, or 0 if no rule matches.
+// matchSlot returns the 1-based index of the slot's first matching rule, or 0 if no rule matches.
 func (t *Table[T]) matchSlot(at slot, l *lookup) int32 {
 	if at >= 0 {
 		return at
@@ -116,7 +117,7 @@ func (t *Table[T]) matchUp(found slot, number int32, l *lookup) int32 {
 	return 0
 }
 
-// regex is a regex rule.
+// regex is a routing rule that matches the path against a regular expression.
 type regex struct {
 	expression *regexp.Regexp // shared between rules
 	order      uint32

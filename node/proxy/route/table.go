@@ -247,7 +247,8 @@ func (t *Table[T]) slotFor(c *hostRules, r *Rule[T]) *slot {
 	return r.slotIn(&t.paths.nodes[t.paths.insert(c.root, r.segments())])
 }
 
-// segments returns the path of the rule's node. The prefix "/" has no segments.
+// segments returns the rule's path as stored in the routing tree: a prefix loses its trailing slash, so the
+// prefix "/" has no segments.
 func (r *Rule[T]) segments() []byte {
 	if r.Match == resourcev1.PathMatch_PATH_MATCH_PREFIX {
 		return []byte(strings.TrimSuffix(r.Path, "/"))
@@ -323,7 +324,7 @@ func (t *Table[T]) findWildcard(host, path []byte, l *lookup) int32 {
 	return -1
 }
 
-// nextWildcard returns the longest proper suffix of host that may be a key of wildcards, or nil.
+// nextWildcard returns the longest proper suffix of host that may be a key in t.wildcards, or nil.
 func (t *Table[T]) nextWildcard(host []byte) []byte {
 	for {
 		// "*.example.com" does not match ".example.com", which has an empty label.

@@ -120,8 +120,8 @@ func (t *tree) matches(number, parent int32, segment []byte) bool {
 	return n.parent == parent && string(t.text[n.begin:n.begin+int(n.length)]) == string(segment)
 }
 
-// hash hashes a parent and segment. It multiplies by 2^64 divided by the golden ratio to spread adjacent
-// parents, whose identically named children would otherwise cluster.
+// hash hashes a parent node index and a path segment. It multiplies by 2^64 divided by the golden ratio to
+// spread adjacent parents, whose identically named children would otherwise cluster.
 func (t *tree) hash(parent int32, segment []byte) uint32 {
 	return uint32((maphash.Bytes(t.seed, segment) ^ uint64(parent)) * 0x9E3779B97F4A7C15 >> 32)
 }
@@ -131,8 +131,8 @@ func (t *tree) home(hash uint32) int { return int(hash) & (len(t.buckets) - 1) }
 
 func (t *tree) next(slot int) int { return (slot + 1) & (len(t.buckets) - 1) }
 
-// find returns the slot and node for the exact path, or else for its longest prefix. The slot is 0 if there
-// is neither.
+// find returns the slot and node for the exact path or, failing that, for the longest matching prefix. The slot
+// is 0 if nothing matches.
 func (t *tree) find(root int32, path []byte) (found slot, node int32) {
 	number, at := root, &t.nodes[root]
 	longest, in := at.prefix, root

@@ -137,7 +137,8 @@ func (s *Set) wait(ctx context.Context, at <-chan time.Time) bool {
 	}
 }
 
-// remaining returns the tunnels, or only the WebSockets, that are not yet marked as ending.
+// remaining returns the tunnels that are not yet marked as ending. If webSockets is set, it returns only
+// WebSocket tunnels.
 func (s *Set) remaining(webSockets bool) (all []liveTunnel) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

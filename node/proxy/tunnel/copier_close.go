@@ -95,7 +95,7 @@ func (c *copier) finishFrame() (rest []byte, ok bool) {
 	}
 }
 
-// awaitClose discards data until src's Close frame. rest is data already read.
+// awaitClose discards data until src sends a Close frame. rest holds data that was already read from src.
 func (c *copier) awaitClose(rest []byte) {
 	c.frames.scan(rest)
 	// Set awaitingClose before reading endedWithoutClose. The opposite copier does the reverse, so at least

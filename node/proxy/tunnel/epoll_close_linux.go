@@ -28,7 +28,7 @@ func (e *epollTunnel) startClosing() {
 }
 
 // finishFrame forwards data up to the next frame boundary and sends a Close frame. If the opposite peer has
-// sent a Close frame, it continues until the source replies.
+// already sent a Close frame, finishFrame instead keeps forwarding until the source replies to it.
 func (e *epollTunnel) finishFrame(d direction, b []byte) (rest []byte) {
 	h, o := &e.halves[d], &e.halves[d.opposite()]
 	for {
@@ -143,7 +143,8 @@ func (e *epollTunnel) finish(err error) {
 	e.reactor.ended = append(e.reactor.ended, e)
 }
 
-// cleanUp is called once, without the lock. The Ended callback may block, so it runs in a new goroutine.
+// cleanUp releases the tunnel's backend slot and calls the Ended callback. It is called once, without the lock
+// held. The callback may block, so it runs in a new goroutine.
 func (e *epollTunnel) cleanUp() {
 	if e.onEnded != nil {
 		go e.report()

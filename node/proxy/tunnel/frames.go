@@ -39,7 +39,7 @@ type frameTracker struct {
 	masked   bool // frames come from a client, which must mask them; a server must not (section 5.1)
 }
 
-// atBoundary reports whether a frame can be inserted here.
+// atBoundary reports whether the stream is at a frame boundary, where a frame can be inserted.
 func (f *frameTracker) atBoundary() bool { return f.stage == stageFirstByte }
 
 // done reports whether frames can no longer be inserted, because a Close frame was seen or the stream is

@@ -248,7 +248,7 @@ func (r *reactor) lookup(e event) (*epollTunnel, direction) {
 	return s.tunnel, direction(e.side & 1)
 }
 
-// register assigns a slot and registers both sockets with the kernel.
+// register assigns t a reactor slot and registers both of its sockets with epoll.
 func (r *reactor) register(t *epollTunnel) error {
 	if n := len(r.free); n > 0 {
 		t.slot, r.free = r.free[n-1], r.free[:n-1]

@@ -39,8 +39,8 @@ func (s *Set) CloseIf(match func(owner any) bool) (closed int) {
 	return s.closeSome(matched)
 }
 
-// closeUnowned starts closing, over the given duration, the tunnels whose owner s.keep rejects. The caller holds
-// mu.
+// closeUnowned starts closing the tunnels for whose owner s.keep returns false, spreading the closes over the
+// given duration. The caller holds mu.
 func (s *Set) closeUnowned(over time.Duration) {
 	if s.closed || s.keep == nil {
 		return

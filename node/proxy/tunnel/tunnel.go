@@ -57,7 +57,7 @@ type Options struct {
 	Batcher *batch.Batcher
 }
 
-// Tunnel describes a tunnel for Start.
+// Tunnel holds the parameters that Start needs to start a tunnel.
 type Tunnel struct {
 	// Client and Backend are required. Start takes ownership of them.
 	Client, Backend net.Conn
@@ -87,7 +87,7 @@ func (t *Traffic) add(other Traffic) {
 	t.Messages += other.Messages
 }
 
-// Totals is the traffic of both directions.
+// Totals holds the traffic counters for both directions of a tunnel.
 type Totals struct {
 	ToBackend Traffic `json:"to_backend"`
 	ToClient  Traffic `json:"to_client"`

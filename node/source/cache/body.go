@@ -38,7 +38,8 @@ func (b *body) retain() { b.refer(0, 1) }
 // release drops a request's reference. b may be nil.
 func (b *body) release() { b.refer(0, -1) }
 
-// refer changes the reference counts. b may be nil.
+// refer adds entries and requests to the body's cache entry and request reference counts, respectively. b may be
+// nil.
 func (b *body) refer(entries, requests int32) {
 	if b == nil {
 		return

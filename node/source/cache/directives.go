@@ -16,7 +16,7 @@ type delta struct {
 	set bool
 }
 
-// or returns the argument, or fallback if the directive is absent.
+// or returns the directive's duration, or fallback if the directive is absent.
 func (d delta) or(fallback time.Duration) time.Duration {
 	if d.set {
 		return d.Duration
@@ -77,7 +77,8 @@ func (d *directives) parse(value []byte) {
 	}
 }
 
-// setDelta records an argument. A malformed argument counts as 0, and the smallest of several wins (section 4.2.1).
+// setDelta parses the delta-seconds argument of a Cache-Control directive and stores it in to. A malformed
+// argument counts as 0, and if the directive is repeated, the smallest value wins (RFC 9111 section 4.2.1).
 func (d *directives) setDelta(to *delta, argument []byte) {
 	if n := len(argument); n >= 2 && argument[0] == '"' && argument[n-1] == '"' {
 		argument = argument[1 : n-1]

@@ -172,7 +172,8 @@ func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
 	return true
 }
 
-// skipStore handles a response that is not stored.
+// skipStore completes the fetch of a response that is not cached. Depending on status, it discards the existing
+// cache entry and stores an uncacheable marker.
 func (t *transaction) skipStore(status int) {
 	if status >= http.StatusInternalServerError { // the next response may be cacheable again
 		t.flight.finish(failed)

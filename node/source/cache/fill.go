@@ -12,7 +12,8 @@ const (
 	// segmentSize is the unit in which a body of unknown length grows. Segments are reused, whereas a growing
 	// slice would leave several times the body's size as garbage.
 	segmentSize = 16 << 10
-	// maxFillWait limits how long other requests wait for a body, which may be an endless stream.
+	// maxFillWait limits how long other requests wait for a response body that is being cached, since the body
+	// may be an endless stream.
 	maxFillWait = 10 * time.Second
 )
 
@@ -100,7 +101,7 @@ func (f *fill) at(offset int) []byte {
 	return f.segments[offset/segmentSize][offset%segmentSize:]
 }
 
-// grow adds a segment to a body of the given size, if the store has room.
+// grow adds a segment to a body of the given size if the store has room, and reports whether it did.
 func (f *fill) grow(size int) bool {
 	store := f.body.store
 	if !store.admits(int64(size)) || !f.body.reserve(segmentSize) {

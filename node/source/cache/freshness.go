@@ -41,8 +41,8 @@ func (f *freshness) age(now time.Time) time.Duration {
 // staleness returns the time since the response expired. It is negative while the response is fresh.
 func (f *freshness) staleness(now time.Time) time.Duration { return f.age(now) - f.lifetime }
 
-// assess reports whether a response may be stored and is worth storing (RFC 9111 section 3), and returns its
-// freshness and the request headers that select it.
+// assess reports whether a response may be stored and is worth storing (RFC 9111 section 3). It also returns the
+// response's freshness and the names of the request headers in its Vary header.
 func (rt *Route) assess(status int, h *filter.Header, requested, received time.Time) (_ freshness, vary []string, ok bool) {
 	d, targeted := directivesOf(h)
 	vary, ok = varyOf(h)
@@ -90,8 +90,8 @@ func (rt *Route) assess(status int, h *filter.Header, requested, received time.T
 	return f, vary, f.lifetime+f.whileRevalidate+f.ifError > 0 || h.Has("etag") || h.Has("last-modified")
 }
 
-// directivesOf returns a response's directives. A valid CDN-Cache-Control replaces Cache-Control and Expires
-// (RFC 9213 section 2.2).
+// directivesOf returns a response's cache directives. A valid CDN-Cache-Control header overrides Cache-Control
+// and Expires (RFC 9213 section 2.2); targeted reports whether it was used.
 func directivesOf(h *filter.Header) (_ directives, targeted bool) {
 	var general, cdn directives
 	for name, value := range h.All {
@@ -138,7 +138,7 @@ func isEventStream(mediaType []byte) bool {
 	return http1.EqualFold(mediaType[:min(len(mediaType), len(prefix))], prefix)
 }
 
-// heuristic returns the lifetime of a response without explicit freshness information.
+// heuristic returns the heuristic freshness lifetime of a response that has no explicit expiration time.
 func (rt *Route) heuristic(h *filter.Header, date time.Time) time.Duration {
 	if modified, ok := dateOf(h, "last-modified"); ok && rt.defaultTTL == 0 {
 		return min(max(date.Sub(modified)/10, 0), maxHeuristic)

@@ -36,7 +36,8 @@ func echoes(h *filter.Header, requestID []byte) bool {
 	return false
 }
 
-// storedHeader returns the lines to store, with a Date. Headers that echo requestID are omitted.
+// storedHeader returns the response header lines to cache, including a Date header. Headers that echo requestID
+// are omitted.
 func storedHeader(h *filter.Header, requestID []byte, received time.Time) []byte {
 	const dateLine = len("Date: " + http.TimeFormat + "\r\n")
 	out := filter.Header{Buf: slices.Grow([]byte(nil), len(h.Buf)-h.Start+dateLine)}
@@ -52,8 +53,8 @@ func storedHeader(h *filter.Header, requestID []byte, received time.Time) []byte
 	return out.Buf
 }
 
-// updatedHeader returns a stored header with the lines of a 304 response (RFC 9111 section 3.2). Headers that
-// describe the stored bytes are not updated.
+// updatedHeader returns the stored headers updated with the headers of a 304 response (RFC 9111 section 3.2).
+// Headers that describe the stored bytes are not updated.
 func updatedHeader(stored []byte, update *filter.Header) filter.Header {
 	update.DelFunc(func(name []byte) bool {
 		return oneOf(name, "content-length", "content-encoding", "content-range", "content-md5", "content-digest", "etag")
@@ -68,7 +69,8 @@ func updatedHeader(stored []byte, update *filter.Header) filter.Header {
 	return out
 }
 
-// tagsOf returns the values by which a response can be purged, separated by spaces.
+// tagsOf returns a response's purge tags, taken from its Cache-Tag and Surrogate-Key headers and separated by
+// spaces.
 func tagsOf(h *filter.Header) string {
 	var tags []string
 	for name, value := range h.All {

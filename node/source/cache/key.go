@@ -169,7 +169,8 @@ func (rt *Route) appendCookies(out []byte, h *filter.Header) (_ []byte, others b
 	return append(out, 0), others && !slices.Contains(rt.headers, "cookie")
 }
 
-// keysCookie reports whether a cookie belongs to the key. Some backends also split cookies at commas or spaces.
+// keysCookie reports whether a cookie is part of the cache key. It also splits the cookie at commas and spaces,
+// because some backends do.
 func (rt *Route) keysCookie(cookie []byte) bool {
 	if len(rt.cookies) == 0 {
 		return false

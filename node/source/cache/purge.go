@@ -60,7 +60,7 @@ func compilePurge(m *fleetv1.Purge) *purge {
 	return p
 }
 
-// parseTarget parses a purge URL. It reports false if no request can match it.
+// parseTarget parses a purge URL. It returns false if the URL cannot match any request.
 func parseTarget(text string) (target, bool) {
 	u, err := model.ParsePurgeURL(text)
 	if err != nil {

@@ -24,7 +24,8 @@ func (t *transaction) respond(e *entry) *filter.Response {
 	return r
 }
 
-// respondWith evaluates the request's conditions and range (RFC 9110 section 13.2.2).
+// respondWith builds a response from a cached status, header and body, applying the request's preconditions and
+// Range header (RFC 9110 section 13.2.2).
 func (t *transaction) respondWith(status int, header []byte, b *body) *filter.Response {
 	t.reader = reader{body: b, rest: b.data}
 	r := t.c.Stream(status, &t.reader, 0)
@@ -45,7 +46,8 @@ func (t *transaction) respondWith(status int, header []byte, b *body) *filter.Re
 	return r
 }
 
-// describesBody reports whether a header is omitted from a 304 (RFC 9110 section 15.4.5).
+// describesBody reports whether a header describes the response body and is therefore omitted from a 304
+// response (RFC 9110 section 15.4.5).
 func describesBody(name []byte) bool {
 	return oneOf(name, "content-length", "content-type", "content-encoding", "content-language", "content-range")
 }

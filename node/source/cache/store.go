@@ -21,7 +21,7 @@ const smallBody = 64 << 10
 // scanBatch is the number of entries that a scan visits before releasing the lock.
 const scanBatch = 128
 
-// slot identifies an entry.
+// slot identifies a cache entry by its route and cache key.
 type slot struct {
 	route *Route
 	key   string
@@ -157,7 +157,7 @@ func (s *Store) makeRoom(n int64) bool {
 	return true
 }
 
-// get returns the entry with the given key, or nil. The caller must release its body.
+// get returns the entry with the given key, or nil. The caller must release the entry's body.
 func (s *Store) get(route *Route, key []byte) *entry {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -109,7 +109,8 @@ func (t *transaction) serve() *filter.Response {
 	}
 }
 
-// serveStored responds with e if possible. last is the outcome of the flight that the request waited for.
+// serveStored returns a response from the cache entry e, or nil if e cannot be served. last is the outcome of
+// the flight that the request waited for.
 func (t *transaction) serveStored(e *entry, waited bool, last outcome) *filter.Response {
 	switch {
 	case e == nil:
@@ -215,7 +216,8 @@ func (t *transaction) forwardedHeader() *filter.Header {
 	return &t.forwarded
 }
 
-// selectVariant extends the key with the headers named in Vary.
+// selectVariant extends the cache key with the request headers named in vary. It returns false if the forwarded
+// request headers are needed but unavailable.
 func (t *transaction) selectVariant(vary []string) bool {
 	t.key = t.key[:t.primaryEnd]
 	if len(vary) == 0 {
@@ -296,7 +298,7 @@ func (t *transaction) knownUncacheable() bool {
 	return marker != nil && marker.staleness(t.now) < 0
 }
 
-// urlOf returns the first fields of the key for a path and query on the request's host.
+// urlOf returns the URL prefix of the cache key for u's path and query on the request's host.
 func (t *transaction) urlOf(u target) []byte {
 	return t.route.appendURL(nil, t.publicHost(), []byte(u.path), []byte(u.query), u.hasQuery)
 }

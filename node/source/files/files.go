@@ -158,8 +158,9 @@ func appendDecoded(out, target []byte) (_ []byte, valid bool) {
 	return out, true
 }
 
-// find searches the current files, and then those of the previous and the upcoming revision. isDir reports whether the
-// path names a directory, whose index was opened. The volume is nil if there is no such file.
+// find searches the active revision's files, then the files of the previous and the upcoming revision. isDir
+// reports whether the path names a directory, in which case its index file was opened. The returned volume is
+// nil if there is no such file.
 func (s *Source) find(q *request) (_ volume, isDir bool, err error) {
 	for _, m := range s.mounts {
 		if found, isDir, err := s.findIn(m.volume, m.alias, q); found || err != nil {

@@ -80,7 +80,7 @@ func (l *Library) Compile(route *resourcev1.Route) (*Source, error) {
 		if err != nil {
 			return nil, fmt.Errorf("files.dir: %w", err)
 		}
-		// The key is hashed because conditions may contain secrets.
+		// The key is hashed because the route's match conditions may contain secrets.
 		m.volume, m.key = t, site.Sum(sha256.Sum256([]byte(m.alias+"\n"+model.RouteKey(route)))).String()
 		s.mounts = append(s.mounts, m)
 	}
@@ -116,7 +116,8 @@ func (l *Library) SetDigest(digest string) {
 	}
 }
 
-// Announce makes the sites of sources the upcoming sites of the same routes, replacing any others.
+// Announce records the site of each source as the upcoming site of its route, replacing all previously announced
+// sites.
 func (l *Library) Announce(sources []*Source) { l.history.announce(sources) }
 
 // Renew restarts the keep_previous period of each source's upcoming site and, if that site has become the
@@ -126,7 +127,8 @@ func (l *Library) Renew(sources []*Source) { l.history.renew(sources) }
 // Forget stops serving the previous and upcoming sites of sources.
 func (l *Library) Forget(sources []*Source) { l.history.forget(sources) }
 
-// InUse returns the sites that sources serve, including their previous and upcoming sites.
+// InUse returns the sites that the given sources serve, including the sites of their previous and upcoming
+// revisions.
 func (l *Library) InUse(sources []*Source) (ids []site.ID) {
 	for _, s := range sources {
 		for _, m := range s.mounts {

@@ -14,7 +14,8 @@ import (
 const (
 	// maxInMemory is the maximum size of a file that is sent from memory, in one write with the response head.
 	maxInMemory = 16 << 10
-	// maxCachedBytes and maxOpenFiles bound the cache. objectOverhead is the memory of an entry without its data.
+	// maxCachedBytes and maxOpenFiles bound the cache. objectOverhead is the memory use of a cache entry in
+	// bytes, excluding its data.
 	maxCachedBytes = 16 << 20
 	maxOpenFiles   = 128
 	objectOverhead = 160

@@ -13,7 +13,8 @@ import (
 	"github.com/pyserve/pyserve/node/filter"
 )
 
-// maxRanges is the maximum number of parts in a response. A request for more gets the whole file.
+// maxRanges is the maximum number of byte ranges in a multipart response. A request for more ranges receives the
+// whole file.
 const maxRanges = 64
 
 // span is the range [start, end) of a file.
@@ -55,7 +56,8 @@ func parseRanges(header string, size int64) (spans []span, ok bool) {
 	return spans, spans != nil
 }
 
-// position parses a byte position, or returns -1. A number that overflows is beyond the end of any file.
+// position parses a byte position, or returns -1 if text is malformed. A number that overflows yields
+// math.MaxInt64, which is beyond the end of any file.
 func position(text string) int64 {
 	n, err := strconv.ParseUint(text, 10, 63)
 	switch {

@@ -51,7 +51,8 @@ type Entry struct {
 	Part int
 }
 
-// A record is a queued entry: 8-byte numbers, the client address, and length-prefixed values.
+// A record is the binary form of a queued entry. It consists of 8-byte numeric fields, the client address, and
+// length-prefixed values.
 const (
 	recordNumbers = 9
 	recordValues  = 17

@@ -20,7 +20,8 @@ type exemplar struct {
 	ended time.Time
 }
 
-// Traced records a request, already counted by Ended, as its bucket's exemplar. trace is the trace ID.
+// Traced records a request, already counted by Ended, as the exemplar of its duration histogram bucket. trace is
+// the trace ID.
 func (r *Route) Traced(shard uint32, took time.Duration, ended time.Time, trace []byte) {
 	all := r.ensure(shard)
 	if all.exemplars.Load() == nil {

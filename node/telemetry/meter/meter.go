@@ -25,8 +25,8 @@ import (
 
 const (
 	maxShards = 32
-	// maxClasses is chosen so that shardCounters fills five cache lines (320 bytes). The next smaller size,
-	// 256 bytes, has room for only four classes.
+	// maxClasses is the maximum number of failure classes. It is chosen so that shardCounters fills five cache
+	// lines (320 bytes). The next smaller size, 256 bytes, has room for only four classes.
 	maxClasses = 12
 	// unknown is the label for an out-of-range index. That is a caller bug, which should show in the metrics
 	// rather than fail the request.
@@ -43,8 +43,8 @@ var sides = [...]string{Client: "client", Backend: "backend", 2: unknown}
 
 // Options configures a Set.
 type Options struct {
-	// Shards is the number of cores that can count without contention, rounded up to a power of two and at
-	// most 32. The default is GOMAXPROCS.
+	// Shards is the number of counter shards, and thus the number of cores that can update counters without
+	// contention. It is rounded up to a power of two and capped at 32. The default is GOMAXPROCS.
 	Shards int
 	// RejectReasons are the "reason" label values, indexed as in Rejected. They must be unique and not
 	// "unknown".

@@ -27,12 +27,12 @@ type Route struct {
 	name    string
 	classes uint8 // number of Options.Classes, and the index of "unknown"
 	mask    uint8 // shards - 1
-	// counters is nil until the first request, because most routes in a large config are rarely used. An
-	// unused Route takes 32 bytes and a map entry; use adds 288 bytes, plus 320 per shard.
+	// counters is nil until the first request, because most routes in a large config are rarely used. An unused
+	// Route takes 32 bytes and a map entry; allocating the counters adds 288 bytes, plus 320 bytes per shard.
 	counters atomic.Pointer[counters]
 }
 
-// counters holds a route's lazily allocated shards. Rare events are not sharded.
+// counters holds a route's lazily allocated counter shards. Counters for rare events are not sharded.
 type counters struct {
 	shards        [maxShards]atomic.Pointer[shardCounters]
 	retriesDenied atomic.Uint64

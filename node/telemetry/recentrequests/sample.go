@@ -24,8 +24,8 @@ const (
 	MaxAge = time.Hour
 
 	minutes = int(MaxAge / time.Minute)
-	// firstBytes and otherBytes are the per-minute memory budgets for the routes' first keys and for all other
-	// keys, respectively. A full hour takes 7.5 MiB.
+	// firstBytes is the per-minute memory budget for the first key of each route, and otherBytes is the budget
+	// for all other keys. A full hour takes 7.5 MiB.
 	firstBytes, otherBytes = 32 << 10, 96 << 10
 	// maxKey is the maximum key length. Longer keys are dropped.
 	maxKey = 4 << 10
@@ -47,7 +47,7 @@ type Sample struct {
 	current  uint32 // the latest minute
 }
 
-// slot holds one minute's keys.
+// slot holds the request keys sampled during one minute.
 type slot struct {
 	minute        uint32
 	first, others []byte

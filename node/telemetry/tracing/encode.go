@@ -99,7 +99,8 @@ func appendNumber(b []byte, key string, value int) []byte {
 	return appendVarint(b, 3, uint64(value))
 }
 
-// appendLink appends a link to another span. Link: trace_id = 1, span_id = 2.
+// appendLink appends an OTLP Link message that refers to another span. Its protobuf fields are trace_id = 1 and
+// span_id = 2.
 func appendLink(b []byte, to spanContext) []byte {
 	b = protowire.AppendTag(b, linksField, protowire.BytesType)
 	b = protowire.AppendVarint(b, uint64(2+len(to.trace)+2+len(to.span)))

@@ -121,7 +121,7 @@ func (e *Exporter) Close() {
 	}
 }
 
-// run exports the queue until Close.
+// run exports the queued spans until Close is called.
 func (e *Exporter) run() {
 	defer close(e.done)
 	lifetime, end := context.WithCancel(context.Background())

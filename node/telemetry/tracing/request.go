@@ -19,8 +19,8 @@ type Policy struct {
 	requests  sync.Pool // holds *Request values
 }
 
-// NewPolicy returns a policy that samples new traces with a ratio from 0 to 1. If continues is true, requests from
-// trusted proxies keep their trace and sampling decision.
+// NewPolicy returns a policy that samples new traces at the given ratio, between 0 and 1. If continues is true,
+// requests from trusted proxies keep their trace and sampling decision.
 func NewPolicy(e *Exporter, ratio float64, continues bool) *Policy {
 	return &Policy{
 		exporter: e, threshold: uint64(ratio * (1 << 63)), continues: continues,

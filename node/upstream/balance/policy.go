@@ -15,13 +15,14 @@ import (
 type Policy struct {
 	// New returns a selector for the eligible backends. previous is the selector being replaced, or nil.
 	New func(c Candidates, previous Selector) Selector
-	// NewTable returns a table that maps request hashes to backends. It includes ineligible backends.
+	// NewTable returns a table that maps request hashes to backends. The table includes ineligible backends.
 	NewTable func([]Member) *Table
 	// MeasuresLatency means that the policy reads Load.Cost, so the pool has to measure response times.
 	MeasuresLatency bool
 }
 
-// policies must cover every enum value, which a test enforces.
+// policies maps each balancing policy to its implementation. It must cover every enum value, which a test
+// enforces.
 var policies = map[resourcev1.BalancingPolicy]Policy{
 	resourcev1.BalancingPolicy_BALANCING_POLICY_UNSPECIFIED:   {New: newRoundRobin}, // the default
 	resourcev1.BalancingPolicy_BALANCING_POLICY_ROUND_ROBIN:   {New: newRoundRobin},

@@ -6,7 +6,8 @@ import (
 )
 
 const (
-	// maxSlots limits a schedule to 256 KiB. Larger weights are scaled down.
+	// maxSlots is the maximum length of a round-robin schedule, which limits its size to 256 KiB. Weights that
+	// need more slots are scaled down.
 	maxSlots = 1 << 16
 	// slotsPerWeight limits the schedule of a small pool, so that memory use depends on the number of
 	// backends rather than their weights. Weights up to 1000 stay exact for up to 64 backends.

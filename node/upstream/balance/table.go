@@ -83,7 +83,7 @@ func trivial(order []int) *Table {
 	return t
 }
 
-// fill assigns the slots in rounds. A member of weight w claims a slot in w out of maxWeight rounds.
+// fill assigns the slots in rounds. A member of weight w claims a slot in w of every maxWeight rounds.
 func (t *Table) fill(members []Member, order []int, maxWeight uint32) {
 	n := uint64(len(t.slots))
 	taken := make([]bool, n)

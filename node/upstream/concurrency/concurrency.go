@@ -39,8 +39,8 @@ type Limit struct {
 // Call sends a report to another node's [Sharer.Receive]. The response is nil if that node runs an older version.
 type Call func(ctx context.Context, node string, m *peerv1.SlotReport) (*peerv1.SlotGrants, error)
 
-// Sharer obtains this node's shares, and coordinates the other nodes while this node is the coordinator. It is
-// safe for concurrent use.
+// Sharer obtains this node's shares of cluster-wide concurrency limits. While this node is the coordinator,
+// Sharer also assigns the other nodes' shares. It is safe for concurrent use.
 type Sharer struct {
 	self    string
 	process uint64
@@ -108,7 +108,7 @@ func (s *Sharer) Prepare(limits []Limit) {
 	}
 }
 
-// Use sets the limits in use and discards any other limits passed to Prepare.
+// Use makes limits the active concurrency limits and discards any others that were passed to Prepare.
 func (s *Sharer) Use(limits []Limit) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,8 +116,8 @@ func (s *Sharer) Use(limits []Limit) {
 	s.setLimits(limits)
 }
 
-// setLimits keeps the shares of known limits and returns the granted channels of new ones. If names collide,
-// the first limit wins. The caller holds mu.
+// setLimits replaces the concurrency limits, keeping the shares of existing limits. It returns the granted
+// channel of each new limit. If name hashes collide, the first limit wins. The caller holds mu.
 func (s *Sharer) setLimits(limits []Limit) (added []chan struct{}) {
 	next := make(map[uint64]*share, len(limits))
 	for _, l := range limits {
@@ -202,7 +202,8 @@ func (s *Sharer) step(ctx context.Context) (interval time.Duration, active bool)
 	return s.view.interval(), true
 }
 
-// coordinator returns the first reachable node. The caller holds mu.
+// coordinator returns the name of the first reachable live node, or this node's name if there is none. The
+// caller holds mu.
 func (s *Sharer) coordinator() string {
 	for _, name := range s.view.live {
 		if _, skip := s.unreachable[name]; !skip {

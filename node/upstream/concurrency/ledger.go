@@ -10,13 +10,14 @@ import (
 )
 
 const (
-	// silenceTimeout is added to the report interval to give the time without a message after which a node is
-	// considered silent.
+	// silenceTimeout plus the report interval is how long a node must send no messages before it is considered
+	// silent.
 	silenceTimeout = time.Second
 	// gracePeriod is how long a silent node is assumed to use all slots it may hold. An isolated node uses this
 	// time to shrink to an equal share.
 	gracePeriod = 10 * time.Second
-	// reservation is how long an equal share stays reserved for a failed node, which may be behind a partition.
+	// reservation is how long an equal share of the concurrency limit stays reserved for a failed node, which
+	// may still be running behind a network partition.
 	reservation = 10 * time.Minute
 )
 
@@ -54,7 +55,8 @@ type targets struct {
 	holders int
 }
 
-// census determines how much of each limit the coordinator may allocate.
+// census counts the nodes that the coordinator has heard from, which determines how much of each limit it may
+// allocate.
 type census struct {
 	heard, nodes int // an equal share is reserved for every node not heard from
 	certainty    certainty
@@ -123,7 +125,8 @@ func (l *ledger) count(name string, silentSince time.Time, v *view, now time.Tim
 	}
 }
 
-// record stores a report. It returns nil if a later report of the process has already arrived.
+// record stores and returns a node's slot report. It returns nil if a report with the same or a higher sequence
+// number has already arrived from the same process.
 func (l *ledger) record(node string, m *peerv1.SlotReport, now time.Time) *report {
 	p := process{node, m.GetProcess()}
 	old := l.reports[p]
@@ -170,8 +173,8 @@ func (l *ledger) grant(node string, m *peerv1.SlotReport, v *view, now time.Time
 	return shares
 }
 
-// allowed returns the number of slots to grant to own: its target share, capped at the slots that no other
-// process holds.
+// allowed returns the number of slots to grant to the process whose holding is own. The result is that process's
+// target share, capped at the number of slots that no other process holds.
 func (l *ledger) allowed(limit uint64, own *holding, v *view, now time.Time) int {
 	type holder struct {
 		process

@@ -89,7 +89,7 @@ func (c packetTap) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// streamTap reads one response with a length prefix (RFC 1035 section 4.2.2).
+// streamTap wraps a stream connection to inspect one length-prefixed DNS response (RFC 1035 section 4.2.2).
 type streamTap struct {
 	net.Conn
 	seen *responses

@@ -46,7 +46,7 @@ type Options struct {
 	Resolver Resolver
 	// Lenient is the fallback resolver, used if Resolver fails repeatedly.
 	Lenient Resolver
-	// Slots is a semaphore for lookups.
+	// Slots is a semaphore that limits concurrent DNS lookups.
 	Slots chan struct{}
 	// Random returns a random number in [0, n). It must be safe for concurrent use.
 	Random func(n int64) int64
@@ -60,7 +60,7 @@ type Query struct {
 	Port uint16
 }
 
-// Answer is the immutable state of a name.
+// Answer is an immutable snapshot of the DNS lookup results for a name.
 type Answer struct {
 	// Records is sorted by address.
 	Records []Record `json:"records"`

@@ -111,7 +111,7 @@ func (p *Prober) SetMembers(names []string) {
 	}
 }
 
-// Received is a message from another node.
+// Received is a health vote message received from another node.
 type Received struct {
 	// From is the sender. The caller has verified its signature.
 	From string
@@ -123,8 +123,8 @@ type Received struct {
 	Signed string
 }
 
-// Receive merges another node's votes. An error means that some or all were rejected; the rest still take
-// effect.
+// Receive merges another node's votes. An error means that some or all of the votes were rejected; the remaining
+// votes still take effect.
 func (p *Prober) Receive(m Received) error {
 	now := time.Now()
 	votes, err := vote.Decode(m.From, m.Payload, now.Add(-m.Age))
@@ -152,7 +152,7 @@ var (
 	errTooManyUnknown = errors.New("too many votes on unknown health checks")
 )
 
-// merge adds votes and returns the number rejected because the table is full.
+// merge adds votes to the vote table and returns the number of votes rejected because the table is full.
 func (p *Prober) merge(votes []vote.Vote, now time.Time) (refused int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -229,7 +229,7 @@ func (p *Prober) votersOn(w *watch) int {
 	return max(1, p.members.Len())
 }
 
-// inputsFor returns the inputs to probeState.step for w, and its current connect failure.
+// inputsFor returns the inputs to probeState.step for w, and the backend's current connect failure.
 func (p *Prober) inputsFor(w *watch, own upstream.Verdict, now time.Time) (inputs, connectFailure) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -313,7 +313,7 @@ func (p *Prober) stopProbing(w *watch) {
 	p.stopRepeating(w)
 }
 
-// stopRepeating stops republishing the vote on w. The caller holds mu.
+// stopRepeating stops republishing this node's vote for w's backend. The caller holds mu.
 func (p *Prober) stopRepeating(w *watch) {
 	w.published, w.ownVerdict, w.pending = publishedVote{}, upstream.Verdict{}, false
 	if w.element != nil {

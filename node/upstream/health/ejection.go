@@ -29,7 +29,8 @@ func (p *Prober) PublishEjection(key vote.Key, reason string, lasts time.Duratio
 	p.send([]message{{votes, bytes}})
 }
 
-// repeatFor returns the Vote.Repeat that keeps a vote valid for the given duration, at least vote.Slack.
+// repeatFor returns the Vote.Repeat interval that keeps a vote valid for the given duration. A vote is always
+// valid for at least vote.Slack.
 func repeatFor(lasts time.Duration) time.Duration {
 	return max((lasts-vote.Slack)*2/3, time.Millisecond).Truncate(time.Millisecond)
 }

@@ -12,7 +12,8 @@ import (
 type Evidence struct {
 	Verdict upstream.Verdict
 	Source  Source
-	// Members is the number of known nodes, including this one. Probers lists the assigned probers by rank.
+	// Members is the number of known nodes, including this one. Probers lists the nodes assigned to probe the
+	// backend, in rank order.
 	Members int
 	Probers []string
 	// Role describes this node's role in the check. Own is the local verdict, or Unknown if this node does
@@ -69,7 +70,7 @@ func (p *Prober) Evidence(b *upstream.Backend) Evidence {
 	return e
 }
 
-// Counters holds totals since NewProber.
+// Counters holds a Prober's cumulative counts since it was created.
 type Counters struct {
 	// Probes counts regular probes, and ConnectProbes those triggered by a connect failure.
 	Probes, ConnectProbes uint64

@@ -85,7 +85,7 @@ func hasCheck(c *resourcev1.HealthCheck) bool {
 	return t != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_UNSPECIFIED && t != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE
 }
 
-// Kind returns a check's type and path, to distinguish checks of the same address in logs.
+// Kind describes a health check's type, path and port, to distinguish health checks of the same address in logs.
 func Kind(c *resourcev1.HealthCheck) string {
 	kind := strings.ToLower(strings.TrimPrefix(c.GetType().String(), "HEALTH_CHECK_TYPE_"))
 	if c.GetPath() != "" && c.GetType() != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP {

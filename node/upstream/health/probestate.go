@@ -87,8 +87,8 @@ type probeState struct {
 // alone reports whether there are too few nodes for a quorum.
 func (in inputs) alone() bool { return in.members < vote.Probers }
 
-// step updates the state and reports whether to probe. until, if non-zero, is when to call step again even if
-// the inputs are unchanged.
+// step updates the state and reports whether to probe. If until is non-zero, the caller must call step again at
+// that time, even if the inputs are unchanged.
 func (s *probeState) step(in inputs) (probing bool, until time.Time) {
 	s.trackQuorum(in)
 	probing, until = s.updateDuty(in)

@@ -78,8 +78,8 @@ func (p *Prober) record(w *watch, s *probeState, own upstream.Verdict, now time.
 // the failure is local. The caller holds mu.
 func (p *Prober) mayReportUnhealthyAt() time.Time { return p.quorumSince.Add(vote.Slack) }
 
-// urgentBy returns when to publish an urgent change: immediately, except during a burst, when the delay grows
-// to maxPublishPause to batch votes. The caller holds mu.
+// urgentBy returns the time at which to publish an urgent change. The change is normally published immediately,
+// but during a burst the delay grows up to maxPublishPause so that votes are batched. The caller holds mu.
 func (p *Prober) urgentBy(now time.Time) time.Time {
 	if now.Sub(p.lastUrgent) >= 2*maxPublishPause {
 		p.urgentPause = publishPause
@@ -112,8 +112,8 @@ func (p *Prober) enqueue(w *watch, by time.Time) {
 	}
 }
 
-// encodePending returns the messages for all pending votes. It fills the last one with old votes that are due
-// to be repeated. The caller holds mu.
+// encodePending returns the messages for all pending votes. It fills the remaining space in the last message
+// with earlier votes that are due to be republished. The caller holds mu.
 func (p *Prober) encodePending(now time.Time) []message {
 	p.lastPublished = now
 	if p.urgent {

@@ -24,7 +24,7 @@ func (t *task) start(step func() time.Time) {
 	t.step, t.timer = step, time.AfterFunc(0, t.run)
 }
 
-// wakeUp schedules an immediate call, after the current one if any.
+// wakeUp schedules the task to run immediately, or as soon as the current run finishes.
 func (t *task) wakeUp() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

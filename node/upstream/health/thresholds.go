@@ -27,7 +27,8 @@ func newThresholds(c *resourcev1.HealthCheck, v upstream.Verdict) *thresholds {
 	}
 }
 
-// observe records a failure reason, or "" for a success. It reports whether the state or reason changed.
+// observe records a probe result: a failure reason, or "" for a success. It reports whether the state or reason
+// changed.
 func (j *thresholds) observe(reason string, now time.Time) (changed bool) {
 	state, enough := upstream.Healthy, j.healthyAfter
 	if !j.wasHealthy {

@@ -85,7 +85,7 @@ func (w *watch) applyAvoid(p *Prober) {
 	w.backend.Avoid(w.connectFailure.reason != "")
 }
 
-// watchLoop is the state that only a watch's task uses.
+// watchLoop holds the part of a watch's state that is accessed only by the watch's own task.
 type watchLoop struct {
 	*watch
 	target     *target

@@ -41,8 +41,8 @@ const (
 	Success Outcome = iota
 	// ErrorResponse is a response that counts as a failure, such as status 503.
 	ErrorResponse
-	// NoResponse means a connection failure or a missing or incomplete response. The local network may be at
-	// fault, so these failures are not published.
+	// NoResponse means a connection failure or a missing or incomplete response. The local network may be the
+	// cause, so these failures are not published to other nodes.
 	NoResponse
 )
 
@@ -82,7 +82,7 @@ type Detector struct {
 	totals  Totals
 }
 
-// Totals holds counts since New.
+// Totals holds the outlier detector's cumulative counters.
 type Totals struct {
 	// Own counts ejections triggered by this node's requests, and Remote counts ejections triggered by other
 	// nodes.
@@ -130,7 +130,8 @@ func (d *Detector) limit() int {
 	return int(uint64(len(d.records)) * uint64(d.policy.MaxEjectionPercent) / 100)
 }
 
-// Record returns a backend's record, or nil if it is not in the pool.
+// Record returns the outlier detection record of the backend with the given ID, or nil if the backend is not in
+// the pool.
 func (d *Detector) Record(id ID) *Record {
 	d.mu.Lock()
 	defer d.mu.Unlock()

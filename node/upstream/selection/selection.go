@@ -104,7 +104,7 @@ func (s *Selection) Wait(ctx context.Context, w *upstream.Waiter) (b *upstream.B
 	return b, nil
 }
 
-// Choose selects member b for a client that is pinned to it. It reports false if b is full.
+// Choose selects the pool member b for a client that is pinned to b. It reports false if b is at capacity.
 func (s *Selection) Choose(p *upstream.Pool, b *upstream.Backend, c *Cookies) bool {
 	if !s.admit(p, b) {
 		return false
@@ -117,8 +117,8 @@ func (s *Selection) Choose(p *upstream.Pool, b *upstream.Backend, c *Cookies) bo
 	return true
 }
 
-// Attempt starts an attempt on b, the most recently selected backend. If b has a new permit, the previous
-// permit is released.
+// Attempt starts an attempt on b, the most recently selected backend. If selecting b acquired a new circuit
+// breaker permit, the previous permit is released.
 func (s *Selection) Attempt(b *upstream.Backend) {
 	if s.next.Backend() != nil {
 		s.permit.Release(s.next)
@@ -127,9 +127,10 @@ func (s *Selection) Attempt(b *upstream.Backend) {
 	s.tried = append(s.tried, b)
 }
 
-// Open opens a connection for the current attempt. The request may move once to another address of the backend's host
-// name; see [upstream.Pool.OpenWithFallback]. The attempt then belongs to the connection's backend, and the original
-// endpoint does not count as tried. A sticky client keeps its cookie, since a stall is not a failure.
+// Open opens a connection for the current attempt. The request may fall back once to another address of the
+// backend's host name; see [upstream.Pool.OpenWithFallback]. The attempt is then attributed to the connection's
+// backend, and the original endpoint does not count as tried. A sticky client keeps its cookie, since a stalled
+// connection attempt is not a failure.
 func (s *Selection) Open(ctx context.Context, open upstream.OpenFunc, as upstream.Identity) (*upstream.Conn, error) {
 	current := &s.tried[len(s.tried)-1]
 	if s.pinned {
@@ -158,7 +159,7 @@ func (s *Selection) Retry(repeat bool) *upstream.Backend {
 	return last[0]
 }
 
-// Cancel undoes a Retry whose attempt is abandoned. before is the previous target.
+// Cancel undoes a call to Retry whose attempt was abandoned. before is the Target from before that call.
 func (s *Selection) Cancel(before Target) {
 	s.releaseNext()
 	s.Target = before
@@ -211,8 +212,8 @@ func (s *Selection) preview() (b *upstream.Backend, eligible bool) {
 	return s.part.pool.Preview(hash)
 }
 
-// SelectPart selects the request's traffic split part before First is called. It returns the same part number as
-// Part.
+// SelectPart selects the traffic split entry for the request before First is called. It returns the 1-based
+// index of the entry, as PartIndex does.
 func (s *Selection) SelectPart(c *Cookies) int {
 	if split := s.policy.split; split != nil && s.part == nil {
 		if own, sticky := s.home(c); sticky {
@@ -224,7 +225,8 @@ func (s *Selection) SelectPart(c *Cookies) int {
 	return s.PartIndex()
 }
 
-// UsePart selects the split part that Part returned for another request to the same route.
+// UsePart selects the split entry with the given 1-based index, as returned by Part for another request to the
+// same route.
 func (s *Selection) UsePart(number int) {
 	if number > 0 {
 		s.part = &s.policy.split.parts[number-1]
@@ -244,7 +246,7 @@ func (s *Selection) PartIndex() int {
 	return 0
 }
 
-// Count records the response status in the request's split part.
+// Count records the response status in the counters of the request's traffic split entry, if any.
 func (s *Selection) Count(status int) {
 	if s.part != nil {
 		s.part.count(status)

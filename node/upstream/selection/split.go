@@ -21,7 +21,8 @@ type part struct {
 	counts *PartCounts
 }
 
-// PartCounts counts a part's completed requests by status class. Index 0 counts requests without a status.
+// PartCounts counts the completed requests of one traffic split entry by status class. Index 0 counts requests
+// without a status.
 type PartCounts [6]atomic.Uint64
 
 // Split distributes the route's requests among pools, one per part. Call it before p is used.
@@ -119,12 +120,14 @@ func (s *split) partAt(point uint64) *part {
 	return p
 }
 
-// healthyElsewhere reports whether p has no healthy backend but another part does.
+// healthyElsewhere reports whether p has no healthy backend but another pool in the traffic split has a healthy
+// backend.
 func (s *split) healthyElsewhere(p *upstream.Pool) bool {
 	return s != nil && !p.HasHealthy() && s.at(0, (*upstream.Pool).HasHealthy) != nil
 }
 
-// at returns the part at point, by weight, among those whose pool is usable. A nil usable accepts all parts.
+// at makes a weighted selection among the split parts whose pool is usable. point, taken as a fraction of 2^64,
+// is the position within their total weight. If usable is nil, all pools are usable.
 func (s *split) at(point uint64, usable func(*upstream.Pool) bool) *part {
 	var total uint64
 	counts := func(p *part) bool { return p.weight > 0 && (usable == nil || usable(p.pool)) }

@@ -52,8 +52,8 @@ func (k *keys) add(key []byte) {
 	k.list, k.ciphers = append(k.list, key), append(k.ciphers, block)
 }
 
-// SetSecrets derives the keys from cluster-wide secrets. New cookies use the first, and all are accepted. It
-// does nothing if shared is empty.
+// SetSecrets derives the sticky cookie keys from cluster-wide secrets. New cookies use the first key, and
+// cookies made with any of the keys are accepted. SetSecrets does nothing if shared is empty.
 func (c *Cookies) SetSecrets(shared [][]byte) error {
 	if len(shared) == 0 {
 		return nil

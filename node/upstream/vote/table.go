@@ -11,9 +11,9 @@ const (
 	// maxOrigins limits the votes stored per health check. Only three votes are counted; the extra capacity
 	// allows for membership changes.
 	maxOrigins = 16
-	// maxUnexpected and keepUnexpected limit the number and retention time of votes on unknown health checks.
-	// Other nodes may already serve the next revision, and their votes give this node a verdict as soon as it
-	// catches up.
+	// maxUnexpected limits the number of votes stored for unknown health checks, and keepUnexpected limits how
+	// long they are kept. Other nodes may already serve the next revision, and their votes give this node a
+	// verdict as soon as it catches up.
 	maxUnexpected  = 4096
 	keepUnexpected = time.Minute
 	// keepStale is the minimum time for which a vote is retained, so that operators can see expired votes.
@@ -158,7 +158,8 @@ func (t *Table) Tidy(now time.Time) {
 	}
 }
 
-// SignedMessage is a message that carried votes. CastAt is the latest time at which it may have been sent.
+// SignedMessage is a signed gossip message that carried votes. CastAt is the latest time at which the message
+// may have been sent.
 type SignedMessage struct {
 	Message string
 	CastAt  time.Time

@@ -59,7 +59,8 @@ func Encode(votes []Vote, limit int) (message []byte, n int) {
 
 func sameGroup(a, b Vote) bool { return sameContent(a, b) && a.Repeat == b.Repeat }
 
-// appendGroup starts a group and returns the offset of its count byte.
+// appendGroup appends the header of a new vote group to b. It returns the extended buffer and the offset of the
+// group's count byte.
 func (v Vote) appendGroup(b []byte) (longer []byte, counter int) {
 	b = append(b, byte(v.State))
 	b = binary.AppendUvarint(b, uint64(v.Repeat.Milliseconds()))

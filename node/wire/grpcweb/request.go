@@ -25,7 +25,8 @@ const (
 	flagTrailer    = 1 << 7 // marks the final gRPC-Web message
 )
 
-// request translates a request to a gRPC call. Both are HTTP/1.1 messages.
+// request translates a gRPC-Web or Connect request to a gRPC request. The input and output are both in HTTP/1.1
+// format.
 type request struct {
 	protocol Protocol
 	begun    []byte // incomplete head

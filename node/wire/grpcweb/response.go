@@ -85,8 +85,8 @@ func (a *response) isTranslated() bool {
 	return typed && a.head.Status == http.StatusOK
 }
 
-// isTrailersOnly reports whether the head carries the status. gRPC clients then treat all its metadata as
-// trailers.
+// isTrailersOnly reports whether this is a Trailers-Only response, which has grpc-status in its headers. gRPC
+// clients treat all headers of such a response as trailers.
 func (a *response) isTrailersOnly() bool { return a.head.Lookup("grpc-status", 0) >= 0 }
 
 // translateBody translates as much of the body as possible and returns the unconsumed input.

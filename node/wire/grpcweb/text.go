@@ -17,7 +17,7 @@ func appendText(out, data []byte) []byte { return base64.StdEncoding.AppendEncod
 type textBody struct {
 	body http1.Body
 	rest []byte // incomplete framing
-	// group holds an incomplete four-character group.
+	// group holds an incomplete four-character base64 group.
 	group []byte
 	data  []byte // decoded bytes
 }

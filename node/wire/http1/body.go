@@ -91,7 +91,7 @@ func (b *Body) Skip(n int64) {
 	}
 }
 
-// endData advances past the last byte of a body or chunk.
+// endData advances the parser's phase after the last byte of a body or chunk has been read.
 func (b *Body) endData() {
 	if b.phase = ended; b.framing == Chunked {
 		b.phase = atChunkEnd

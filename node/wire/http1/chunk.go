@@ -11,8 +11,8 @@ func chunkEnd(buf []byte) Reason {
 // maxSizeDigits is the number of hex digits in a 64-bit size.
 const maxSizeDigits = 16
 
-// chunkLine parses a chunk header and returns its length n, including CRLF (RFC 9112 section 7.1). plain reports
-// whether the header matches the output of AppendChunkHeader, ignoring case.
+// chunkLine parses a chunk header and returns the chunk size and the header's length n, including CRLF (RFC 9112
+// section 7.1). plain reports whether the header matches the output of AppendChunkHeader, ignoring case.
 //
 // In requests, whitespace is rejected after the size and around ";" and "=", although the RFC asks recipients to
 // accept it around ";" and "=".

@@ -58,7 +58,8 @@ const (
 	caseBits = 0x20 * ones
 )
 
-// belowOrDel marks DEL and the bytes below limit, which must be at most 0x80.
+// belowOrDel marks, by setting their high bit, the bytes of x that are DEL or less than limit. limit must be at
+// most 0x80.
 func belowOrDel(x uint64, limit byte) uint64 {
 	del := x ^ 0x7F*ones
 	return ((x-uint64(limit)*ones)&^x | (del-ones)&^del) & highs

@@ -148,8 +148,8 @@ func (f *Fields) isIncomplete(buf []byte, limit int) bool {
 	return true
 }
 
-// orIncomplete returns r unless it is needMore. In that case it returns tooLong if window has reached limit
-// bytes, and the Reason none otherwise.
+// orIncomplete returns r unchanged unless r is needMore. For needMore, it returns tooLong if window has reached
+// limit bytes, and otherwise the Reason constant none.
 func (f *Fields) orIncomplete(r Reason, window []byte, limit int, tooLong Reason) Reason {
 	switch {
 	case r != needMore:

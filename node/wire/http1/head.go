@@ -80,7 +80,7 @@ const (
 	rewritten set = 1<<Host | 1<<ContentLength
 )
 
-// parseFields parses up to the end of the head or of buf.
+// parseFields parses header lines until the end of the head or the end of buf.
 func (h *Head) parseFields(buf []byte, request bool) Reason {
 	for {
 		if r := h.line(buf, MaxFields, TooManyFields); r != none {

@@ -163,7 +163,8 @@ func sameBlocks(s *slot, name []byte) bool {
 	return true
 }
 
-// longestName exceeds the length of every well-known name, so that a truncated name never matches.
+// longestName is greater than the length of every well-known header name, so that a truncated name never
+// matches.
 const longestName = 32
 
 // IDOf returns the ID of name, or Other if name is invalid.

@@ -169,7 +169,7 @@ func (r *Request) skipEmptyLines(buf []byte) Reason {
 	return none
 }
 
-// methodError returns the reason the token from start to end is not a method followed by a space.
+// methodError returns the Reason why buf[start:end] is not a valid method followed by a space.
 func methodError(buf []byte, start, end int) Reason {
 	switch c := buf[end]; {
 	case end == start && c == 0x16: // a handshake record (RFC 8446 section 5.1)
@@ -290,7 +290,8 @@ type httpVersion struct{ major, minor uint8 }
 // http11 is "HTTP/1.1" as a little-endian number, for a fast comparison.
 const http11 = 'H' | 'T'<<8 | 'T'<<16 | 'P'<<24 | '/'<<32 | '1'<<40 | '.'<<48 | '1'<<56
 
-// parseVersion reads the version at i and the end of its line.
+// parseVersion parses the HTTP version at buf[i] and the line ending that follows it. next is the offset of the
+// next line.
 func parseVersion(buf []byte, i int) (v httpVersion, next int, r Reason) {
 	if rest := buf[i:]; len(rest) >= 10 && binary.LittleEndian.Uint64(rest) == http11 && rest[8] == '\r' && rest[9] == '\n' {
 		return httpVersion{1, 1}, i + 10, none

@@ -55,7 +55,8 @@ func (r *Response) parse(buf []byte, method Method) (int, Reason) {
 	return r.next, none
 }
 
-// skipEmptyLines moves r.next to the status line. Some backends send an extra line after the previous body.
+// skipEmptyLines advances r.next past empty lines to the status line. Some backends send an extra empty line
+// after the previous body.
 func (r *Response) skipEmptyLines(buf []byte) Reason {
 	for r.next < len(buf) && (buf[r.next] == '\r' || buf[r.next] == '\n') {
 		n, reason := lineEnding(buf, r.next, true, none)

@@ -62,8 +62,8 @@ const (
 	// initialStreams is the concurrency limit if the server announces none. It is the minimum recommended by
 	// RFC 9113 section 6.5.2.
 	initialStreams = 100
-	// silenceTimeout is how long the server must have sent no frames for a timed-out request to retire the
-	// connection.
+	// silenceTimeout is the minimum time without frames from the server after which a request timeout retires
+	// the connection.
 	silenceTimeout = time.Second
 	// stallGrace is how long the connection's send window may stay exhausted before new requests use other
 	// connections. A few uploads that the server is not reading can exhaust the window.

@@ -60,7 +60,8 @@ func (c *Conn) reset(client *Client) {
 // ChargeTo charges the stream's receive window to o's memory budget. Call it before the first Write.
 func (c *Conn) ChargeTo(o budget.Owner) { c.stream.window.owner = o }
 
-// Concurrency returns the number of streams on the connection when this one was opened, including itself.
+// Concurrency returns the number of streams that were open on the connection when this stream was opened,
+// including this stream.
 func (c *Conn) Concurrency() int { return c.concurrency }
 
 // Write sends part of the request.

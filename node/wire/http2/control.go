@@ -213,8 +213,8 @@ type flood struct {
 const (
 	// maxFlood is the per-minute limit on unproductive frames. Some frames count more than once.
 	maxFlood = 10_000
-	// resetCost and settingsCost are the amounts that a reset and a SETTINGS frame count toward maxFlood. They
-	// allow 1,000 such frames per minute.
+	// resetCost and settingsCost are the weights of a stream reset and a SETTINGS frame when counted toward
+	// maxFlood. They allow 1,000 such frames per minute.
 	resetCost, settingsCost = 10, 10
 )
 

@@ -11,8 +11,8 @@ const tableSize = 4096
 // decoder decodes header sections (RFC 7541). It must see every section on a connection, in order.
 type decoder struct {
 	table dynamicTable
-	// limit is the maximum header section size. Headers beyond the limit are decoded and dropped, except that
-	// the header named by the kept field is retained if its value is at most maxKept bytes.
+	// limit is the maximum header section size. Headers beyond the limit are decoded and dropped. As an
+	// exception, the header whose name equals decoder.kept is retained if its value is at most maxKept bytes.
 	limit int
 	kept  string
 }

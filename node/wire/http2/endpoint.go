@@ -81,8 +81,8 @@ func (c *endpoint) failStreams(err error) {
 	}
 }
 
-// end closes the connection, first sending GOAWAY after a peer error. It may block briefly, as may a TLS
-// close.
+// end closes the connection. Unless code is NoError, it first sends GOAWAY with that code. Both the write and a
+// TLS close may block briefly.
 func (c *endpoint) end(code ErrorCode) {
 	if code != NoError && c.conn.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
 		c.conn.Write(appendGoAway(nil, 0, code)) // best effort

@@ -73,7 +73,8 @@ func (c *endpoint) arrived(s *Stream) {
 	}
 }
 
-// wakeReaders wakes streams and starts new requests after a batch of frames.
+// wakeReaders runs after a batch of frames. It starts any new requests and wakes the readers of the affected
+// streams.
 func (c *endpoint) wakeReaders() {
 	if c.server != nil {
 		c.server.startRequests()

@@ -70,7 +70,7 @@ func (s *Stream) receiveData(data []byte, length int, end bool) {
 	s.window.open -= length
 	switch {
 	case !s.final:
-		s.abort(ProtocolError, errors.New("DATA before HEADERS"))
+		s.abort(ProtocolError, errors.New("DATA frame before HEADERS frame"))
 		return
 	case s.ended:
 		s.abort(StreamClosed, errors.New("DATA frame after end of stream"))

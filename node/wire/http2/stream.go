@@ -322,7 +322,8 @@ func (s *Stream) awaitReadable() error {
 	return nil
 }
 
-// wait blocks until signal or the deadline. The caller holds mu, which is released while waiting.
+// wait blocks until signal receives a value or the deadline passes. The caller holds mu, which is released while
+// waiting.
 func (s *Stream) wait(signal chan struct{}, deadline time.Time) {
 	s.conn.mu.Unlock()
 	defer s.conn.mu.Lock()

@@ -10,7 +10,7 @@ type Workers struct {
 	idle []chan func() // one per idle goroutine; LIFO, so that stacks stay in the CPU cache
 }
 
-// maxIdleWorkers limits the memory of idle goroutines to about 1 MiB.
+// maxIdleWorkers is the maximum number of idle worker goroutines. It limits their memory use to about 1 MiB.
 const maxIdleWorkers = 128
 
 // Go calls run in a worker goroutine.

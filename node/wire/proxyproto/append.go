@@ -7,8 +7,8 @@ import (
 	"net/netip"
 )
 
-// Append appends h to b in the format of version 1 or 2. Without valid addresses, the header marks the
-// connection as originating from the proxy itself, such as a health check.
+// Append appends h to b in PROXY protocol version 1 or 2 format. Without valid addresses, the header marks the
+// connection as originating from the proxy itself, as for a health check.
 func (h Header) Append(b []byte, version int) []byte {
 	known := h.Source.IsValid() && h.Destination.IsValid()
 	source, destination := h.Source.Addr().Unmap().WithZone(""), h.Destination.Addr().Unmap().WithZone("")

@@ -85,8 +85,8 @@ const minLineSize = len("PROXY UNKNOWN\r\n")
 // minFieldSizes holds the minimum length of the fields after the protocol: both addresses and both ports.
 var minFieldSizes = map[string][]int{"TCP4": {len("0.0.0.0"), len("0.0.0.0"), 1, 1}, "TCP6": {len("::"), len("::"), 1, 1}}
 
-// parseLine parses version 1. The header has no length field, so parseLine requests only bytes that the line
-// must still contain, to avoid consuming payload.
+// parseLine parses a version 1 PROXY protocol header. The header has no length field, so parseLine requests only
+// bytes that the line must still contain, to avoid consuming payload.
 func parseLine(b []byte) (Header, int, error) {
 	if len(b) < minLineSize {
 		return Header{}, minLineSize - len(b), nil
@@ -162,7 +162,7 @@ const (
 	inetSize, inet6Size = 12, 36
 )
 
-// parseBinary parses version 2.
+// parseBinary parses a PROXY protocol version 2 header.
 func parseBinary(b []byte) (Header, int, error) {
 	if len(b) < headerSize {
 		return Header{}, headerSize - len(b), nil

@@ -86,7 +86,8 @@ func (c *Conn) awaitWritable(ctx context.Context, ready func(fd uintptr) bool) e
 	return dialTimeout{}
 }
 
-// dialTimeout behaves like package net's error for an expired context.
+// dialTimeout is a timeout error that behaves like the error that package net returns when a dial's context
+// expires.
 type dialTimeout struct{}
 
 func (dialTimeout) Error() string   { return "i/o timeout" }

@@ -67,7 +67,8 @@ func (s *lazySocket) try(ready func(fd uintptr) bool, d direction) (done bool, e
 	return ready(uintptr(s.fd)), nil
 }
 
-// unregisteredFD returns the descriptor, or -1 if the socket is closed or registered.
+// unregisteredFD returns the file descriptor, or -1 if the socket is closed or has been registered with the
+// runtime poller.
 func (s *lazySocket) unregisteredFD() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

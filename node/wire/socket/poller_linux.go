@@ -100,7 +100,8 @@ func (p *Poller) Poll(events []unix.EpollEvent) int {
 	return p.count
 }
 
-// poll uses a raw system call, because golang.org/x/sys/unix notifies the scheduler.
+// poll fetches the ready events without blocking. It uses a raw system call, because the wrapper in
+// golang.org/x/sys/unix notifies the Go scheduler.
 func (p *Poller) poll(fd uintptr) {
 	n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT,
 		fd, uintptr(unsafe.Pointer(unsafe.SliceData(p.events))), uintptr(len(p.events)), 0, 0, 0)

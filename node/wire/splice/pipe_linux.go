@@ -90,7 +90,8 @@ func (l *pool) get() (*pipe, error) {
 	return p, nil
 }
 
-// reserve returns an idle pipe, or nil and whether the caller may open one.
+// reserve returns an idle pipe. If there is none, p is nil and room reports whether the caller may open a new
+// pipe.
 func (l *pool) reserve() (p *pipe, room bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

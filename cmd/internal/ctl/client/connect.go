@@ -278,7 +278,7 @@ func connectError(address, file string, err error) error {
 		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both "+
 			"machines: %s", address, message)
 	case strings.Contains(message, "expired"):
-		return fmt.Errorf("certificate expired in %s or on the control node at %s, or a clock is wrong: %s",
+		return fmt.Errorf("a certificate in %s or on the control node at %s has expired, or a clock is wrong: %s",
 			file, address, message)
 	case strings.Contains(message, "first record does not look like a TLS handshake"):
 		return fmt.Errorf("the server at %s is not a control node: use a control node's --listen address, port "+

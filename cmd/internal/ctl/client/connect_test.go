@@ -116,7 +116,7 @@ func TestConnectErrors(t *testing.T) {
 		{status.Error(codes.Unavailable, "x509: certificate signed by unknown authority"),
 			"does not belong to the cluster of admin.yaml"},
 		{status.Error(codes.Unavailable, "remote error: tls: bad certificate"), "does not belong to the cluster of admin.yaml"},
-		{status.Error(codes.Unavailable, "certificate has expired"), "certificate expired in "},
+		{status.Error(codes.Unavailable, "certificate has expired"), "has expired, or a clock is wrong"},
 		{status.Error(codes.Unavailable, "x509: certificate has expired or is not yet valid: current time "+
 			"2026-05-01T11:00:00Z is before 2026-05-01T12:00:00Z"),
 			"is not valid yet: check the clocks"},

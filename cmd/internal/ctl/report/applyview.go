@@ -157,7 +157,7 @@ func (v *ApplyView) rollout(m *operatorv1.RolloutStatus) {
 	fmt.Fprintln(v.out, text)
 }
 
-// outcome returns the value of the "outcome" key.
+// outcome returns the value of the "outcome" key in the JSON output.
 func (v *ApplyView) outcome(r *operatorv1.ApplyResult) string {
 	if v.result.Rollout != nil && r.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
 		return v.result.Rollout.State // rolled_back or aborted

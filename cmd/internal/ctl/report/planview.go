@@ -202,7 +202,7 @@ func (v *PlanView) finish(r *operatorv1.ApplyResult, all bool) {
 	}
 }
 
-// printNodes prints how many nodes could serve the config, and lists the others.
+// printNodes prints how many nodes accepted the config, and lists the nodes that did not.
 func (v *PlanView) printNodes() {
 	if n := len(v.nodesIn("prepared")); n > 0 {
 		fmt.Fprintf(v.out, "config accepted by %s\n", output.Count(n, "node"))
@@ -384,7 +384,7 @@ func percent(part, all uint64) string {
 	return fmt.Sprintf("%.0f %%", p)
 }
 
-// period formats d as, for example, "hour" or "17 minutes".
+// period formats d as a time period, such as "hour" or "17 minutes".
 func period(d time.Duration) string {
 	minutes := int((d + time.Minute - 1) / time.Minute)
 	switch {

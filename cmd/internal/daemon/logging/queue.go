@@ -109,7 +109,8 @@ func (q *Queue) drain() {
 	}
 }
 
-// write reports whether lines were written successfully.
+// write writes lines to the output and reports whether it succeeded. After a write error, the remaining lines
+// are dropped.
 func (q *Queue) write(lines []byte) bool {
 	for len(lines) > 0 {
 		end := accesslog.AtomicLen(lines)

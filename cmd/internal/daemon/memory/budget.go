@@ -136,8 +136,8 @@ func cacheGCPercent(cached, other int64) int {
 	return int(100 * (other + cached/10) / (other + cached))
 }
 
-// estimateOther updates the estimate of non-cache live data. The estimate rises slowly, because a sample
-// includes responses evicted during the collection.
+// estimateOther returns the new estimate of live heap data outside the cache. The estimate rises slowly, because
+// a sample includes cached responses that were evicted during the garbage collection.
 func estimateOther(previous, sample int64) int64 {
 	return max(min(sample, previous+previous/8), minHeap)
 }

@@ -43,8 +43,8 @@ func main() {
 	fmt.Println(digest)
 }
 
-// write writes the layout and returns the digest of the multi-architecture index. The index is the layout's
-// only entry, so that tools can copy it without naming a manifest.
+// write writes the OCI image layout and returns the digest of the multi-architecture index. The index is the
+// layout's only entry, so that tools can copy it without naming a manifest.
 func write(out, programs, version string, created time.Time, architectures []string) (v1.Hash, error) {
 	var index v1.ImageIndex = empty.Index
 	for _, arch := range architectures {

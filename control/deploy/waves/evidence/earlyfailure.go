@@ -14,8 +14,8 @@ const (
 	// missingRequests is the minimum shortfall in successful requests for a route to count as failing outright.
 	// In a small cluster, a few idle clients can cause a smaller shortfall.
 	missingRequests = 8
-	// minFailingSamples is the minimum number of samples that must show failures, so that a blip while a node
-	// switches revisions cannot decide the verdict.
+	// minFailingSamples is the minimum number of samples that must show failures, so that a brief error spike
+	// while a node switches revisions cannot decide the verdict.
 	minFailingSamples = 2
 	// inFlightShare is the share of expected requests that may still succeed because they started on the old
 	// revision.
@@ -56,7 +56,7 @@ func (s *earlyCounts) failsOutright(m Metric) bool {
 		s.additional(m) >= expected/2 && s.updated.rate(m) > 1-inFlightShare && s.usual.rate(m) < 0.5
 }
 
-// outright returns the busiest route that fails outright, or nil.
+// outright returns the busiest route on which nearly all requests have failed since the update, or nil.
 func (c *Comparison) outright() (found *suspicion) {
 	for name, r := range c.routes {
 		for _, m := range []Metric{Errors, ClientErrors} {

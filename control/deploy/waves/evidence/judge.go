@@ -75,9 +75,9 @@ type suspicion struct {
 	measure Metric
 }
 
-// suspect returns the route with the most excess failed or slow requests among the routes whose sequential test
-// has reached the threshold capital, or nil. It returns the aggregate of all routes only if no individual route
-// qualifies.
+// suspect returns the route with the most excess failed or slow requests, considering only routes whose
+// sequential test has reached the threshold given by capital. If no individual route qualifies, it may return
+// the aggregate of all routes. It returns nil if nothing qualifies.
 func (c *Comparison) suspect(capital float64) *suspicion {
 	var found *suspicion
 	most := 0.0

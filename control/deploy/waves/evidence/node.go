@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// node is a comparison's state for one node.
+// node holds the per-node state of a comparison.
 type node struct {
 	updated, partial bool // copied from the latest sample
 	uptime           time.Duration

@@ -5,7 +5,7 @@ import "math"
 const (
 	// margin is the factor by which the fraction of failed or slow requests may exceed the expected fraction.
 	margin = 1.5
-	// unknownShare is the accepted share of errors when there is no baseline.
+	// unknownShare is the fraction of failed requests that is tolerated when there is no baseline.
 	unknownShare = 0.25
 	// If the other nodes served fewer than fewRequests requests, their failure rate cannot be estimated, so up
 	// to maxMergedSamples samples are merged into one observation.
@@ -127,9 +127,9 @@ func (r *route) observe(p *observation, others *history, known bool) {
 	}
 }
 
-// trend returns the ratio of the other nodes' current share of slow requests to their baseline share, capped
-// at 1. Without it, a past busy hour would mask a slowdown during a quiet period. It is 1 for errors, which
-// are too rare to show a trend.
+// trend returns the ratio of the other nodes' current share of slow requests to their baseline share, capped at
+// 1. Without this factor, a past busy hour would mask a slowdown during a low-traffic period. The trend is 1 for
+// errors, which are too rare to show a trend.
 func (r *route) trend(m Metric, average *tally) float64 {
 	before := average.rate(m)
 	if m != Slow || before == 0 {

@@ -146,7 +146,7 @@ func (d *Daemon) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// streamEvents is called with mu held, and releases it while waiting.
+// streamEvents streams Docker events to the client. The caller must hold mu, which is released while waiting.
 func (d *Daemon) streamEvents(w http.ResponseWriter, r *http.Request) {
 	stream := make(chan []byte, 10_000)
 	d.streams[stream] = true
