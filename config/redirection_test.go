@@ -54,7 +54,7 @@ func TestRedirectInstructionProblems(t *testing.T) {
 	for written, want := range map[string]string{
 		"[{old: /new}]": `[0].old: "old" does not begin with "/": use "/old"`,
 		"[{/old: new}]": `[0]."/old": "new": the target is not an absolute URL or path: ` +
-			`begin with https://, http://, / or {path}`,
+			`it must begin with https://, http://, / or {path}`,
 		"[{/old: //example.com}]": `[0]."/old": "//example.com": the target begins with // and has no scheme: use https:// or http://`,
 		"[{/old: }]":              `[0]."/old": missing value: expected the redirect target, such as /old: /new`,
 		"[{/old: /a b}]":          `[0]."/old": "/a b" is not a valid redirect target: expected a URL or a path without spaces`,

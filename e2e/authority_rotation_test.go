@@ -72,7 +72,7 @@ func TestIdentityWithThreeControls(t *testing.T) {
 	}
 	n1 := launch(t, command{name: "n1", program: programs.pyserve, args: args("n1", c3, token)})
 	c.connected("n1")
-	pyserve(t, nil, args("n2", c2, token)...).expectOneLine(t, "refuses", "no uses left")
+	pyserve(t, nil, args("n2", c2, token)...).expectOneLine(t, "refused to enroll", "no uses left")
 	n2 := launch(t, command{name: "n2", program: programs.pyserve, args: args("n2", c2, c.joinToken())})
 	c.connected("n2")
 

@@ -146,7 +146,7 @@ func TestControlsOfThreeVersions(t *testing.T) {
 		c3.program = program
 		for range 2 {
 			c.start(c3)
-			if code := c3.wait(t); code != 2 || !strings.Contains(c3.stderr.String(), "written by a newer version of pyserve") {
+			if code := c3.wait(t); code != 2 || !strings.Contains(c3.stderr.String(), "written by a newer version") {
 				t.Errorf("the earlier control ends with %d:\n%s", code, tail(c3.stderr.String()))
 			}
 		}

@@ -104,7 +104,7 @@ func TestRefusedEnrollments(t *testing.T) {
 		{"a file that does not exist", filepath.Join(c.dir, "nowhere"), nil, []string{"--token-file", "nowhere", "does not exist"}},
 		{"an empty file", c.write("empty", ""), nil, []string{"--token-file", "contains no token"}},
 		{"a file without a token", c.write("nonsense", "hello\n"), nil, []string{"invalid join token"}},
-		{"a wrong token", c.write("forged", forged+"\n"), nil, []string{"refuses", "does not belong to this cluster"}},
+		{"a wrong token", c.write("forged", forged+"\n"), nil, []string{"refused to enroll", "does not belong to this cluster"}},
 		{"half a token", c.write("half", string(good[:len(good)/2])), nil, []string{"token"}},
 		{"the token of another cluster", other.joinToken(), nil, []string{"belongs to another cluster"}},
 		{"a control token", c.controlToken(), nil, []string{"control token", "join-token"}},
@@ -175,12 +175,12 @@ func TestJoinTokens(t *testing.T) {
 		t.Helper()
 		pyserve(t, nil, c.nodeArgs(name, filepath.Join(t.TempDir(), name), tokenFile)...).expectOneLine(t, want...)
 	}
-	refused("web-1", file, "refuses", "edge-*", "web-1")
+	refused("web-1", file, "refused to enroll", "edge-*", "web-1")
 	n := launch(t, command{
 		name: "edge-1", program: programs.pyserve, args: c.nodeArgs("edge-1", filepath.Join(t.TempDir(), "edge-1"), file),
 	})
 	c.connected("edge-1")
-	refused("edge-2", file, "refuses", "no uses left")
+	refused("edge-2", file, "refused to enroll", "no uses left")
 
 	var made tokenRow
 	r = c.ctl("token", "create", "--ttl", "1s", "-o", "json").must(t, 0)
@@ -194,7 +194,7 @@ func TestJoinTokens(t *testing.T) {
 		}
 		return "still valid"
 	})
-	refused("edge-2", short, "refuses", "expired")
+	refused("edge-2", short, "refused to enroll", "expired")
 
 	list := c.ctl("token", "list").must(t, 0, "ID", "KIND", "CREATED", "EXPIRES", "USES", "PATTERN", "1/1", "edge-*", "never", "control")
 	for _, secret := range []string{strings.Split(token, ".")[2], strings.Split(made.Token, ".")[2]} {
@@ -208,7 +208,7 @@ func TestJoinTokens(t *testing.T) {
 	}
 	id := strings.Split(string(data), ".")[1]
 	c.ctl("token", "revoke", id).must(t, 0, "token "+id+" revoked", "join-token", "next start")
-	refused("edge-2", c.joinToken(), "refuses", "revoked")
+	refused("edge-2", c.joinToken(), "refused to enroll", "revoked")
 	c.ctl("token", "revoke", id).expect(t, 2, "no such token")
 	c.control.stop(t)
 	c.restartControl()

@@ -232,7 +232,9 @@ func TestPathsAreRelativeToTheirFile(t *testing.T) {
 	c, r := mustParse(t, Options{}, "top/m")
 	var got []string
 	config.Parse(c.Data, func(name string) ([]byte, error) {
-		got = append(got, name)
+		if !strings.HasPrefix(name, "\x00") { // a NUL marks a lookup in the stored files
+			got = append(got, name)
+		}
 		return nil, os.ErrNotExist
 	})
 	slices.Sort(got)

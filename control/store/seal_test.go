@@ -98,7 +98,7 @@ func TestModifiedSealedStreamIsRefused(t *testing.T) {
 func TestWrongKeyIsReported(t *testing.T) {
 	other := otherSealer(t)
 	_, err := openStream(other, sealedStream(t, testSeal, []byte("x")))
-	if err == nil || !strings.Contains(err.Error(), "a key other than") {
+	if err == nil || !strings.Contains(err.Error(), "does not match identity/seal.key") {
 		t.Errorf("got %v", err)
 	}
 	command, err := testSeal.encodeCommand(&storev1.Command{
@@ -107,7 +107,7 @@ func TestWrongKeyIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := other.decodeCommand(command); err == nil || !strings.Contains(err.Error(), "a key other than") {
+	if _, err := other.decodeCommand(command); err == nil || !strings.Contains(err.Error(), "does not match identity/seal.key") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -192,7 +192,7 @@ func TestStoreIsNotOpenedWithAnotherKey(t *testing.T) {
 		return bytes.Repeat([]byte{9}, SealKeyBytes), nil
 	}
 	if _, err := Open(t.Context(), Options{Dir: dir, Name: "c1", Key: wrong}); err == nil ||
-		!strings.Contains(err.Error(), "a key other than") {
+		!strings.Contains(err.Error(), "does not match identity/seal.key") {
 		t.Fatalf("got %v", err)
 	}
 	lost := errors.New("the key is lost")

@@ -179,7 +179,7 @@ func TestHAProxyCases(t *testing.T) {
 		{"backend by address", file("use_backend b if { src 127.0.0.2 }", "http-request deny if { path /a }"), "address",
 			"from 127.0.0.2 /a => 403\n/x => A /x"},
 		{"test after a rewrite",
-			file("http-request set-path /a%[path]\nhttp-request deny if { path /a/x }", ""), "changed", closed},
+			file("http-request set-path /a%[path]\nhttp-request deny if { path /a/x }", ""), "modified by an earlier rule", closed},
 		{"query condition", file("http-request deny if { url_param(a) 1 }", ""), "url_param", closed},
 		{"variable", file(`http-request deny if { path "$SECRET" }`, ""), "environment", closed},
 		{"conditional block", file(".if defined(A)\nhttp-request deny\n.endif", ""), "environment", closed},

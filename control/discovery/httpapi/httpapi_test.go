@@ -14,7 +14,7 @@ func TestReadToken(t *testing.T) {
 	for content, wantErr := range map[string]string{
 		"s3cret": "", "s3cret\n": "", "\ufeffs3cret\r\n": "", "  s3cret \n\n": "",
 		"": "is empty", "\xff\xfes\x003\x00": "UTF-16", `"s3cret"`: "without quotes", "SecretID: s3cret": "only the token",
-		"s3cret\ns3cret": "extra lines", strings.Repeat("s3cret", 20_000): "larger than",
+		"s3cret\ns3cret": "extra lines", strings.Repeat("s3cret", 20_000): "exceeds 64 KiB",
 	} {
 		path := filepath.Join(t.TempDir(), "token")
 		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
