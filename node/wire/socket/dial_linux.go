@@ -52,19 +52,21 @@ func dial(ctx context.Context, to netip.AddrPort) (*Conn, error) {
 		_, _, errno = syscall.RawSyscall(unix.SYS_CONNECT, fd, uintptr(unsafe.Pointer(&peer)), size)
 		return errno != unix.EINPROGRESS && errno != unix.EALREADY && errno != unix.EINTR
 	}
+	done := connected(fd)
+	// If nothing listens on a local port in the ephemeral range, the socket can connect to itself.
+	if localAddress(fd) == to {
+		Close(fd)
+		return nil, os.NewSyscallError("connect", unix.ECONNREFUSED)
+	}
 	c := newLazy(int(fd), &peer)
 	c.dialed = true
 	var err error
 	// A connection to a local peer is usually established by the second connect call.
-	if done := connected(fd); !done && !connected(fd) {
+	if !done && !connected(fd) {
 		err = c.awaitWritable(ctx, connected)
 	}
 	if err == nil && errno != 0 && errno != unix.EISCONN {
 		err = os.NewSyscallError("connect", errno)
-	}
-	// If nothing listens on a local port in the ephemeral range, the socket can connect to itself.
-	if err == nil && c.LocalAddr().(*net.TCPAddr).AddrPort() == to {
-		err = os.NewSyscallError("connect", unix.ECONNREFUSED)
 	}
 	if err != nil {
 		c.Close()
@@ -95,19 +97,4 @@ func (dialTimeout) Timeout() bool   { return true }
 func (dialTimeout) Temporary() bool { return true }
 func (dialTimeout) Is(err error) bool {
 	return err == context.DeadlineExceeded || err == os.ErrDeadlineExceeded
-}
-
-func rawAddress(a netip.AddrPort) (raw unix.RawSockaddrAny, size uintptr) {
-	var port uint16 // in network byte order
-	*(*[2]byte)(unsafe.Pointer(&port)) = [2]byte{byte(a.Port() >> 8), byte(a.Port())}
-	if a.Addr().Is4() {
-		*(*unix.RawSockaddrInet4)(unsafe.Pointer(&raw)) = unix.RawSockaddrInet4{
-			Family: unix.AF_INET, Port: port, Addr: a.Addr().As4(),
-		}
-		return raw, unix.SizeofSockaddrInet4
-	}
-	*(*unix.RawSockaddrInet6)(unsafe.Pointer(&raw)) = unix.RawSockaddrInet6{
-		Family: unix.AF_INET6, Port: port, Addr: a.Addr().As16(),
-	}
-	return raw, unix.SizeofSockaddrInet6
 }

@@ -1,16 +1,15 @@
 package socket
 
 import (
-	"encoding/binary"
 	"errors"
 	"net"
+	"net/netip"
 	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -186,16 +185,9 @@ func (s *lazySocket) RemoteAddr() net.Addr { return &s.remote }
 
 // LocalAddr returns an empty address if the connection is closed.
 func (s *lazySocket) LocalAddr() net.Addr {
-	local := new(net.TCPAddr)
-	s.Control(func(fd uintptr) { // fails only on a closed connection
-		switch name, _ := unix.Getsockname(int(fd)); name := name.(type) {
-		case *unix.SockaddrInet4:
-			local.IP, local.Port = name.Addr[:], name.Port
-		case *unix.SockaddrInet6:
-			local.IP, local.Port = name.Addr[:], name.Port
-		}
-	})
-	return local
+	var local netip.AddrPort
+	s.Control(func(fd uintptr) { local = localAddress(fd) }) // fails only on a closed connection
+	return net.TCPAddrFromAddrPort(local)
 }
 
 func (s *lazySocket) CloseRead() error  { return s.shutdown(unix.SHUT_RD) }
@@ -238,16 +230,10 @@ func newLazy(fd int, peer *unix.RawSockaddrAny) *Conn {
 }
 
 func (s *lazySocket) setRemote(peer *unix.RawSockaddrAny) {
-	port := func(p *uint16) int { return int(binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(p))[:])) }
-	switch peer.Addr.Family {
-	case unix.AF_INET:
-		in := (*unix.RawSockaddrInet4)(unsafe.Pointer(peer))
-		s.remote.IP, s.remote.Port = s.ip[:copy(s.ip[:], in.Addr[:])], port(&in.Port)
-	case unix.AF_INET6:
-		in := (*unix.RawSockaddrInet6)(unsafe.Pointer(peer))
-		s.remote.IP, s.remote.Port = s.ip[:copy(s.ip[:], in.Addr[:])], port(&in.Port)
-		if in.Scope_id != 0 {
-			s.remote.Zone = strconv.FormatUint(uint64(in.Scope_id), 10)
-		}
+	address, scope := parseAddress(peer)
+	s.ip = address.Addr().As16()
+	s.remote.IP, s.remote.Port = s.ip[len(s.ip)-address.Addr().BitLen()/8:], int(address.Port())
+	if scope != 0 {
+		s.remote.Zone = strconv.FormatUint(uint64(scope), 10)
 	}
 }
