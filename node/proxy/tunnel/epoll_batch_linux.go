@@ -1,10 +1,6 @@
 package tunnel
 
-import (
-	"syscall"
-
-	"github.com/pyserve/pyserve/node/wire/batch"
-)
+import "github.com/pyserve/pyserve/node/wire/batch"
 
 // writeBatch holds the short messages read during one reactor round, to forward them with one system call. A
 // tunnel's state must not change between add and flush.
@@ -49,12 +45,7 @@ func (w *writeBatch) flush() {
 		entry := &w.entries[i]
 		e, d := entry.tunnel, entry.direction
 		e.batched, entry.tunnel = false, nil
-		e.countForwarded(d, entry.Data[:entry.N])
-		if entry.Errno != 0 && entry.Errno != syscall.EAGAIN {
-			e.failDirection(d, e.writeFailure(d, entry.Errno))
-		} else if rest := entry.Data[entry.N:]; len(rest) > 0 {
-			e.receive(d, rest)
-		}
+		e.wrote(d, entry.Data, entry.N, entry.Errno)
 		e.queueNextRead(d)
 	}
 	w.n, w.used = 0, 0

@@ -133,10 +133,33 @@ func (e *epollTunnel) handleEvent(d direction, events uint32) {
 	case h.step == stepDone && events&unix.EPOLLERR != 0:
 		e.handleWriteError(d) // reads no longer report it, and the next write may be an hour away
 	case h.readable && !h.queued: // queued halves wait for their turn
-		if b := e.read(d); len(b) > 0 && !e.reactor.batch.add(e, d, b) {
+		switch b := e.read(d); {
+		case len(b) == 0:
+		case events&(unix.EPOLLRDHUP|unix.EPOLLERR) == unix.EPOLLRDHUP && h.step == stepCopy:
+			e.forwardBeforeEOF(d, b)
+		case !e.reactor.batch.add(e, d, b):
 			e.receive(d, b)
 			e.queueNextRead(d)
 		}
+	}
+}
+
+// forwardBeforeEOF forwards b from a source that has sent FIN, so that b can share a packet with the forwarded FIN.
+// The kernel holds b only until the next write or shutdown, and the source's next read cannot block.
+func (e *epollTunnel) forwardBeforeEOF(d direction, b []byte) {
+	n, errno := socket.WriteMore(uintptr(e.halves[d.opposite()].fd), b)
+	if e.wrote(d, b, n, errno); e.halves[d].pending == nil {
+		e.advance(d)
+	}
+}
+
+// wrote handles the result of a single attempt to write b.
+func (e *epollTunnel) wrote(d direction, b []byte, n int, errno syscall.Errno) {
+	e.countForwarded(d, b[:n])
+	if errno != 0 && errno != syscall.EAGAIN {
+		e.failDirection(d, e.writeFailure(d, errno))
+	} else if n < len(b) {
+		e.receive(d, b[n:])
 	}
 }
 

@@ -335,3 +335,33 @@ func TestResetDuringBackpressure(t *testing.T) {
 		})
 	}
 }
+
+// Both peers have sent everything, including FIN, when the tunnel starts. The small send buffers make the larger writes
+// short.
+func TestDataAndEOFArriveBeforeStart(t *testing.T) {
+	forEachImplementation(t, func(t *testing.T, newSet func(Options) *Set) {
+		s := newSet(Options{})
+		for _, size := range []int{0, 1, 1000, largeBufferSize, largeBufferSize + 1} {
+			client, near := tcpPair(t)
+			backend, far := tcpPair(t)
+			data := bytes.Repeat([]byte("0123456"), size)[:size]
+			for peer, ours := range map[net.Conn]net.Conn{client: near, backend: far} {
+				ours.(*net.TCPConn).SetWriteBuffer(4 << 10)
+				if _, err := peer.Write(data); err != nil {
+					t.Fatal(err)
+				}
+				peer.(*net.TCPConn).CloseWrite()
+			}
+			j := startTunnelAs(t, s, Tunnel{Client: near, Backend: far}, client, backend)
+			for _, peer := range []net.Conn{client, backend} {
+				if got, err := io.ReadAll(peer); err != nil || !bytes.Equal(got, data) {
+					t.Errorf("received %d bytes, %v, want %d", len(got), err, size)
+				}
+			}
+			want := Traffic{Bytes: uint64(size)}
+			if err := <-j.done; err != nil || j.passed != (Totals{want, want}) {
+				t.Errorf("%d bytes: tunnel ended with %+v, %v", size, j.passed, err)
+			}
+		}
+	})
+}

@@ -114,7 +114,7 @@ func detach(c net.Conn) (backendSlot io.Closer) {
 	return nil
 }
 
-// start forwards any data already read. If retained is false, it then closes the tunnel.
+// start forwards any data already received. If retained is false, it then closes the tunnel.
 func (e *epollTunnel) start(t Tunnel, retained bool) {
 	for d, early := range [...][]byte{t.FromClient, t.FromBackend} {
 		if !e.ended && len(early) > 0 {
@@ -122,7 +122,10 @@ func (e *epollTunnel) start(t Tunnel, retained bool) {
 		}
 	}
 	switch {
-	case e.ended || retained:
+	case e.ended:
+	case retained: // a TCP client's first data has usually arrived, and need not wait for the reactor
+		e.halves[toBackend].readable = true
+		e.advance(toBackend)
 	case e.webSocket:
 		e.startClosing()
 	default:

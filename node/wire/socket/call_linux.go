@@ -18,8 +18,8 @@ func Write(fd uintptr, b []byte) (int, syscall.Errno) {
 	return call(unix.SYS_SENDTO, fd, b, unix.MSG_NOSIGNAL)
 }
 
-// writeMore is like Write, but lets b share a segment with the next write.
-func writeMore(fd uintptr, b []byte) (int, syscall.Errno) {
+// WriteMore is like Write, but lets b share a segment with the next write.
+func WriteMore(fd uintptr, b []byte) (int, syscall.Errno) {
 	return call(unix.SYS_SENDTO, fd, b, unix.MSG_NOSIGNAL|unix.MSG_MORE)
 }
 

@@ -19,7 +19,8 @@ func ReadMore(fd uintptr, b []byte) (n int, more bool, errno syscall.Errno) {
 // Write writes through package syscall, so that the race detector observes the call.
 func Write(fd uintptr, b []byte) (int, syscall.Errno) { return retryInterrupted(syscall.Write, fd, b) }
 
-func writeMore(fd uintptr, b []byte) (int, syscall.Errno) { return Write(fd, b) }
+// WriteMore is like Write. Package syscall does not instrument sendto, so the data is not held back.
+func WriteMore(fd uintptr, b []byte) (int, syscall.Errno) { return Write(fd, b) }
 
 func retryInterrupted(call func(int, []byte) (int, error), fd uintptr, b []byte) (int, syscall.Errno) {
 	for {

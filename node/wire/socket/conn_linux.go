@@ -205,7 +205,7 @@ func (c *Conn) onWritable(fd uintptr) (done bool) {
 	for o.n < len(o.buf) {
 		var n int
 		if o.more {
-			n, o.errno = writeMore(fd, o.buf[o.n:])
+			n, o.errno = WriteMore(fd, o.buf[o.n:])
 		} else if p := c.startBatched(fd, o.buf[o.n:], nil); p != nil {
 			n, o.errno = c.batcher.Wait(p)
 		} else {

@@ -66,7 +66,7 @@ func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, cache *Cac
 
 func (t *fileTransfer) try(fd uintptr) (done bool) {
 	for len(t.head) > 0 {
-		if t.n, t.errno = writeMore(fd, t.head); t.errno != 0 {
+		if t.n, t.errno = WriteMore(fd, t.head); t.errno != 0 {
 			return t.errno != unix.EAGAIN
 		}
 		t.head = t.head[t.n:]
