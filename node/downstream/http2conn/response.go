@@ -31,15 +31,8 @@ func (s *stream) encode(status int, lines []byte) {
 	if s.section = s.section[:0]; status > 0 {
 		s.section = http2.AppendStatus(s.section, status)
 	}
-	var space [64]byte
 	for name, value := range multiplex.Fields(lines) {
-		lower := append(space[:0], name...)
-		for i, c := range lower {
-			if 'A' <= c && c <= 'Z' {
-				lower[i] = c + 'a' - 'A'
-			}
-		}
-		s.section = http2.AppendField(s.section, lower, value)
+		s.section = http2.AppendField(s.section, name, value)
 	}
 }
 

@@ -113,6 +113,8 @@ func NewClient(conn net.Conn, secure bool) *Client {
 		nextID: 1, maxStreams: initialStreams, maxHeader: math.MaxUint32, idleSince: time.Now(), limit: new(RequestLimit),
 	}
 	c.begin(conn)
+	c.workers = new(Workers)
+	c.workers.Keep(true)
 	c.client, c.writeTimeout, c.firstWindow, c.spareWindow = c, writeTimeout, minStreamWindow, math.MaxInt
 	out := append(c.writer.out, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"...)
 	out = appendFrameHeader(out, 3*6, frameSettings, 0, 0)
@@ -218,6 +220,7 @@ func (c *Client) Done() <-chan struct{} { return c.ended }
 // read processes frames until the connection closes.
 func (c *Client) read() {
 	defer close(c.ended)
+	defer c.workers.Keep(false)
 	err := c.readFrames()
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF

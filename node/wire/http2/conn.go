@@ -125,16 +125,9 @@ func (c *Conn) encodeHead() {
 	}
 }
 
-// encode appends a header to the section, lower-casing its name.
+// encode appends a header to the section.
 func (c *Conn) encode(name, value []byte) {
-	var space [64]byte
-	lower := append(space[:0], name...)
-	for i, b := range lower {
-		if b >= 'A' && b <= 'Z' {
-			lower[i] = b + 'a' - 'A'
-		}
-	}
-	c.section = AppendField(c.section, lower, value)
+	c.section = AppendField(c.section, name, value)
 	c.size += len(name) + len(value) + fieldOverhead
 }
 

@@ -1,5 +1,7 @@
 package http2
 
+import "github.com/pyserve/pyserve/node/wire/http1"
+
 // Headers are encoded without a dynamic table, so streams can encode concurrently and in any order. Within a
 // data center, a few hundred extra bytes cost less than a lock and a table lookup.
 
@@ -7,28 +9,41 @@ package http2
 // table size (RFC 7541 section 4.2).
 const noTable = 0x20
 
-// staticNames maps each name in the static table to its first index.
-var staticNames = func() map[string]uint8 {
-	names := map[string]uint8{}
-	for i := len(staticTable) - 1; i >= 0; i-- {
-		names[staticTable[i].name] = uint8(i + 1)
+// staticByLength lists the static table's positions by name length, which is faster to search than a map and needs no
+// lower-case copy of the name.
+var staticByLength = func() (positions [len("access-control-allow-origin") + 1][]uint8) {
+	for i, field := range staticTable {
+		positions[len(field.name)] = append(positions[len(field.name)], uint8(i))
 	}
-	return names
+	return positions
 }()
 
-// AppendField appends an encoded header. The name must be lower case.
+// AppendField appends an encoded header, with its name in lower case.
 func AppendField(to, name, value []byte) []byte {
-	if i, ok := staticNames[string(name)]; ok {
-		if int(i) <= lastPseudo { // pseudo-headers often match a static value
-			for j := int(i) - 1; j < len(staticTable) && staticTable[j].name == string(name); j++ {
-				if staticTable[j].value == string(value) {
-					return append(to, 0x80|uint8(j+1))
-				}
+	if len(name) < len(staticByLength) {
+		for _, i := range staticByLength[len(name)] {
+			if http1.EqualFold(name, staticTable[i].name) {
+				return appendStatic(to, int(i), value)
 			}
 		}
-		return AppendString(AppendInteger(to, 0, 4, uint64(i)), value)
 	}
-	return AppendString(AppendString(append(to, 0), name), value)
+	to = AppendString(append(to, 0), name)
+	for i := len(to) - len(name); i < len(to); i++ {
+		if 'A' <= to[i] && to[i] <= 'Z' {
+			to[i] += 'a' - 'A'
+		}
+	}
+	return AppendString(to, value)
+}
+
+// appendStatic appends a header whose name first occurs at position i of the static table.
+func appendStatic(to []byte, i int, value []byte) []byte {
+	for j := i; j < lastPseudo && staticTable[j].name == staticTable[i].name; j++ {
+		if staticTable[j].value == string(value) { // pseudo-headers often match a static value
+			return append(to, 0x80|uint8(j+1))
+		}
+	}
+	return AppendString(AppendInteger(to, 0, 4, uint64(i+1)), value)
 }
 
 // lastPseudo is the index of the last pseudo-header in the static table.

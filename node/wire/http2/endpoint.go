@@ -16,6 +16,7 @@ type endpoint struct {
 	writeTimeout time.Duration // per-write timeout; 0 if conn enforces its own
 	write        func()        // writeQueued, bound once to avoid allocations
 	writes       sync.WaitGroup
+	workers      *Workers // runs write, and a server's handlers
 
 	// Used only by the reader.
 	in      input

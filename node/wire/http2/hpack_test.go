@@ -63,8 +63,19 @@ func TestLibraryReadsOurEncoder(t *testing.T) {
 			if rapid.Bool().Draw(t, "other name") {
 				f.name = rapid.StringN(1, 200, 1000).Draw(t, "name")
 			}
-			block = AppendField(block, []byte(f.name), []byte(f.value))
-			want += f.name + ": " + f.value + "\n"
+			name := []byte(f.name)
+			for i, c := range name {
+				if 'A' <= c && c <= 'Z' {
+					name[i] += 'a' - 'A'
+				}
+			}
+			want += string(name) + ": " + f.value + "\n"
+			for i, c := range name {
+				if 'a' <= c && c <= 'z' && rapid.Bool().Draw(t, "upper case") {
+					name[i] -= 'a' - 'A'
+				}
+			}
+			block = AppendField(block, name, []byte(f.value))
 		}
 		got := ""
 		d := hpack.NewDecoder(0, func(f hpack.HeaderField) { got += f.Name + ": " + f.Value + "\n" })
@@ -72,6 +83,19 @@ func TestLibraryReadsOurEncoder(t *testing.T) {
 			t.Fatalf("%v\n%q\nwant\n%q", err, got, want)
 		}
 	})
+}
+
+func TestEncoderUsesStaticTable(t *testing.T) {
+	for i, f := range staticTable {
+		got := AppendField(nil, []byte(strings.ToUpper(f.name)), []byte(f.value))
+		want := []byte{0x80 | byte(i+1)}
+		if i >= lastPseudo {
+			want = AppendString(AppendInteger(nil, 0, 4, uint64(i+1)), []byte(f.value))
+		}
+		if !bytes.Equal(got, want) {
+			t.Errorf("%s: %s is encoded as %x, want %x", f.name, f.value, got, want)
+		}
+	}
 }
 
 func FuzzDecoder(f *testing.F) {

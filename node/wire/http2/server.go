@@ -43,7 +43,6 @@ type Server struct {
 	Owner budget.Owner
 
 	pool     *sync.Pool
-	workers  *Workers
 	handle   func(*Stream)
 	running  sync.WaitGroup // active streams
 	starting []*Stream      // used only by the reader; see startRequests
@@ -70,9 +69,9 @@ type Server struct {
 // after idleTimeout without requests; zero means never. pool caches streams and workers runs the handlers;
 // both may be shared between servers.
 func NewServer(conn net.Conn, pool *sync.Pool, workers *Workers, idleTimeout time.Duration) *Server {
-	c := &Server{pool: pool, workers: workers, idleTimeout: idleTimeout, idleSince: time.Now()}
+	c := &Server{pool: pool, idleTimeout: idleTimeout, idleSince: time.Now()}
 	c.begin(conn)
-	c.server, c.firstWindow, c.spareWindow = c, firstWindow, spareWindow
+	c.server, c.workers, c.firstWindow, c.spareWindow = c, workers, firstWindow, spareWindow
 	c.decoder.kept = "accept" // needed to format the error response
 	out := appendFrameHeader(nil, 4*6, frameSettings, 0, 0)
 	out = appendSetting(out, settingMaxConcurrentStreams, MaxStreams)

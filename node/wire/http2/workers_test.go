@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
@@ -28,20 +30,48 @@ func (w *Workers) goroutine() string {
 }
 
 func TestWorkersAreReused(t *testing.T) {
-	var w Workers
-	w.Keep(true)
-	first := w.goroutine()
-	testenv.Eventually(t, "the goroutine is idle", func() bool { return w.idleCount() == 1 })
-	if second := w.goroutine(); second != first {
-		t.Errorf("%s, then %s", first, second)
-	}
-	w.Keep(false) // goleak reports any leftover worker
-	if third := w.goroutine(); third == first {
-		t.Errorf("%s was used after it had to end", first)
-	}
-	if n := w.idleCount(); n > 0 {
-		t.Errorf("%d goroutines wait", n)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		var w Workers
+		w.Keep(true)
+		first := w.goroutine()
+		synctest.Wait()
+		if second := w.goroutine(); second != first {
+			t.Errorf("%s, then %s", first, second)
+		}
+		w.Keep(false) // the bubble reports any leftover worker
+		if third := w.goroutine(); third == first {
+			t.Errorf("%s was used after it had to end", first)
+		}
+		if n := w.idleCount(); n > 0 {
+			t.Errorf("%d goroutines wait", n)
+		}
+	})
+}
+
+func TestIdleWorkersFollowTheLoad(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		var w Workers
+		w.Keep(true)
+		// burst runs n functions at once, every tenth of the timeout for the given duration.
+		burst := func(n int, d time.Duration) {
+			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(workerIdleTimeout / 10) {
+				release := make(chan struct{})
+				for range n {
+					w.Go(func() { <-release })
+				}
+				close(release)
+				synctest.Wait()
+			}
+			synctest.Wait()
+		}
+		for _, step := range []struct{ load, want int }{{maxIdleWorkers + 5, maxIdleWorkers}, {300, 300}, {7, 7}, {0, 0}, {1, 1}} {
+			burst(step.load, 3*workerIdleTimeout)
+			if n := w.idleCount(); n != step.want {
+				t.Errorf("%d idle goroutines with a load of %d, want %d", n, step.load, step.want)
+			}
+		}
+		w.Keep(false)
+	})
 }
 
 func TestWorkersRunEverything(t *testing.T) {

@@ -100,11 +100,7 @@ func (c *endpoint) flush() {
 	}
 	c.writer.flushing = true
 	c.writes.Add(1)
-	if c.server != nil {
-		c.server.workers.Go(c.write)
-		return
-	}
-	go c.write() // a stored method value avoids an allocation
+	c.workers.Go(c.write)
 }
 
 func (c *endpoint) writeQueued() {
