@@ -185,6 +185,13 @@ func TestTimeout(t *testing.T) {
 	}
 }
 
+func TestMissingTimeoutDoesNotAllocate(t *testing.T) {
+	r := parseRequest(t, "POST / HTTP/1.1\r\nHost: x\r\n\r\n")
+	if n := testing.AllocsPerRun(10, func() { Timeout(r, Web) }); n > 0 {
+		t.Errorf("%v allocations, want 0", n)
+	}
+}
+
 func TestCheck(t *testing.T) {
 	for field, refused := range map[string]bool{
 		"Connect-Protocol-Version: 1": false, "Connect-Protocol-Version: 2": true,

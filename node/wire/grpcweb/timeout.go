@@ -19,11 +19,11 @@ const maxTimeout = 365 * 24 * time.Hour
 // Timeout returns the client's timeout for the call. It returns false if the header is missing or invalid.
 func Timeout(r *http1.Request, p Protocol) (time.Duration, bool) {
 	value, most, unit := r.EndToEnd(TimeoutField(p)), 10, time.Millisecond
+	if len(value) == 0 { // ParseUint would allocate an error
+		return 0, false
+	}
 	if p == Web || p == WebText {
-		if most = 8; len(value) > 0 {
-			unit = units[value[len(value)-1]]
-			value = value[:len(value)-1]
-		}
+		most, unit, value = 8, units[value[len(value)-1]], value[:len(value)-1]
 	}
 	n, err := strconv.ParseUint(string(value), 10, 64)
 	if err != nil || len(value) > most || unit == 0 || n > uint64(maxTimeout/unit) {
