@@ -93,15 +93,7 @@ type Bundle struct {
 }
 
 // New creates a bundle from resources in any order. It fails if a key is duplicated or a limit is exceeded.
-func New(resources []Resource) (*Bundle, error) {
-	own := make([]Resource, 0, len(resources))
-	var pace Pace
-	for piece := range slices.Chunk(resources, 1<<10) {
-		pace.LongStep()
-		own = append(own, piece...)
-	}
-	return newSorted(own)
-}
+func New(resources []Resource) (*Bundle, error) { return newSorted(clonePaced(resources)) }
 
 // newSorted is like New, but sorts and retains the slice.
 func newSorted(resources []Resource) (*Bundle, error) {
@@ -109,14 +101,8 @@ func newSorted(resources []Resource) (*Bundle, error) {
 		return nil, fmt.Errorf("bundle exceeds %d resources: got %d", MaxResources, len(resources))
 	}
 	b := &Bundle{resources: resources, sums: make([]Sum, len(resources))}
+	sortPaced(b.resources, func(x, y Resource) int { return x.Key.compare(y.Key) })
 	var pace Pace
-	byKey := func(x, y Resource) int {
-		pace.Step()
-		return x.Key.compare(y.Key)
-	}
-	if !slices.IsSortedFunc(b.resources, byKey) {
-		slices.SortFunc(b.resources, byKey)
-	}
 	for i, r := range b.resources {
 		pace.Step()
 		if i > 0 && b.resources[i-1].Key == r.Key {

@@ -69,8 +69,8 @@ func (d Delta) Apply(base *Bundle) (*Bundle, error) {
 	if err != nil {
 		return nil, err
 	}
-	removed := slices.Clone(d.Removed)
-	slices.SortFunc(removed, Key.compare)
+	removed := clonePaced(d.Removed)
+	sortPaced(removed, Key.compare)
 	return base.merge(upserted, removed)
 }
 

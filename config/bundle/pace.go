@@ -1,6 +1,9 @@
 package bundle
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 const (
 	// maxBurst is the maximum time between pauses, and pauseTime is the minimum duration of a pause.
@@ -34,5 +37,28 @@ func (p *Pace) LongStep() {
 	case now.Sub(p.since) > maxBurst:
 		time.Sleep(pauseTime)
 		p.since = time.Now()
+	}
+}
+
+// clonePaced is like [slices.Clone], but pauses occasionally.
+func clonePaced[E any](s []E) []E {
+	clone := make([]E, 0, len(s))
+	var pace Pace
+	for piece := range slices.Chunk(s, 1<<10) {
+		pace.LongStep()
+		clone = append(clone, piece...)
+	}
+	return clone
+}
+
+// sortPaced is like [slices.SortFunc], but pauses occasionally. It is fastest if s is already sorted.
+func sortPaced[E any](s []E, compare func(a, b E) int) {
+	var pace Pace
+	paced := func(a, b E) int {
+		pace.Step()
+		return compare(a, b)
+	}
+	if !slices.IsSortedFunc(s, paced) {
+		slices.SortFunc(s, paced)
 	}
 }
