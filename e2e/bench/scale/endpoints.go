@@ -223,10 +223,7 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 		return err
 	}
 	defer consul.close()
-	prefix := []string{"env", fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port)}
-	if b.idleControl {
-		prefix = append(prefix, "chrt", "--idle", "0")
-	}
+	prefix := append([]string{"env", fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port)}, b.controlPrefix()...)
 	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints, "-", e.Nodes, "-", e.Interval, "-", e.Peers), prefix...)
 	if err != nil {
 		return err
@@ -258,8 +255,7 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	if err := poll(ctx, 10*time.Millisecond, func() (bool, error) { return first.get() == nil, nil }); err != nil {
 		return fmt.Errorf("waiting for the node's endpoints: %w", err)
 	}
-	reference, err := c.startStandaloneNode(ctx, "reference", fmt.Sprintf(
-		"server: {reverse_proxy: [{path: /, health_check: {type: none}, backends: ['127.0.0.1:%d']}]}", backend.port))
+	reference, err := c.startReferenceNode(ctx, backend.port)
 	if err != nil {
 		return err
 	}

@@ -132,10 +132,18 @@ type bench struct {
 	options options
 	dir     string
 	pyserve string // path of the binary
-	// idleControl runs the control node of the endpoint scenarios at idle priority, since in production it does
-	// not compete with nodes for CPU. Tests leave it unset, because the control node would be starved of CPU on
+	// idleControl runs the control node at idle priority while request latency is measured, since in production it
+	// does not compete with nodes for CPU. Tests leave it unset, because the control node would be starved of CPU on
 	// a busy machine.
 	idleControl bool
+}
+
+// controlPrefix returns the command prefix that implements idleControl.
+func (b *bench) controlPrefix() []string {
+	if !b.idleControl {
+		return nil
+	}
+	return []string{"chrt", "--idle", "0"}
 }
 
 // scenarios are listed in the order in which they run.

@@ -69,7 +69,8 @@ func TestEveryScenario(t *testing.T) {
 	if r.Reconnects == nil || len(r.Reconnects.Rounds) != 1 || r.Reconnects.Rounds[0].Converged == 0 || r.Reconnects.Rounds[0].Peak == 0 {
 		t.Errorf("no restart was measured: %+v", r.Reconnects)
 	}
-	if r.Swaps == nil || len(r.Swaps.Rounds) != 2 || r.Swaps.Quiet.Count == 0 || r.Swaps.Whole.Swapping.Count == 0 {
+	if r.Swaps == nil || len(r.Swaps.Rounds) != 2 || r.Swaps.Quiet.Count == 0 || r.Swaps.Whole.Swapping.Count == 0 ||
+		r.Swaps.Reference.Whole.Swapping.Count == 0 {
 		t.Errorf("no swap was measured: %+v", r.Swaps)
 	}
 	if f := r.Failovers; f == nil || len(f.Killed) != 1 || len(f.Handed) != 1 || f.Written != 4 || f.Lost+f.Twice != 0 {

@@ -57,6 +57,13 @@ func (c *cluster) startRealNode(ctx context.Context, name string) (*realNode, er
 	return n, nil
 }
 
+// startReferenceNode starts a standalone node that forwards everything to one backend. Its latency shows the delays
+// that the machine causes.
+func (c *cluster) startReferenceNode(ctx context.Context, backendPort int) (*realNode, error) {
+	return c.startStandaloneNode(ctx, "reference", fmt.Sprintf(
+		"server: {reverse_proxy: [{path: /, health_check: {type: none}, backends: ['127.0.0.1:%d']}]}", backendPort))
+}
+
 // startStandaloneNode starts a node without a control node, and waits until it serves the config.
 func (c *cluster) startStandaloneNode(ctx context.Context, name, config string) (n *realNode, err error) {
 	n = &realNode{name: name, dir: c.dir}

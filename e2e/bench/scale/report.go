@@ -192,20 +192,23 @@ func (s *swaps) table(b *bytes.Buffer) {
 			step(func(r swapRound) time.Duration { return r.Returned }),
 			step(func(r swapRound) time.Duration { return r.NodeCPU }))
 	}
-	fmt.Fprintf(b, "\nRequest latency, in ms:\n\n| while | requests | p50 | p99 | longest | over %v |\n|---|---:|---:|---:|---:|---:|\n",
-		slowRequest)
+	fmt.Fprintf(b, "\nRequest latency, in ms, next to that of a reference node that applies nothing:\n\n"+
+		"| while | requests | p50 | p99 | longest | over %v | reference: p99 | longest | over %[1]v |\n"+
+		"|---|---:|---:|---:|---:|---:|---:|---:|---:|\n", slowRequest)
 	for _, row := range []struct {
-		name string
-		l    latencies
+		name         string
+		l, reference latencies
 	}{
-		{"nothing is applied", s.Quiet},
-		{"the whole bundle: control reads it", s.Whole.Reading},
-		{"the whole bundle: the node prepares it", s.Whole.Preparing},
-		{"the whole bundle: the swap, and a second after it", s.Whole.Swapping},
-		{"one route: control reads it", s.One.Reading},
-		{"one route: the node prepares it", s.One.Preparing},
-		{"one route: the swap, and a second after it", s.One.Swapping},
+		{"nothing is applied", s.Quiet, s.Reference.Quiet},
+		{"the whole bundle: control reads it", s.Whole.Reading, s.Reference.Whole.Reading},
+		{"the whole bundle: the node prepares it", s.Whole.Preparing, s.Reference.Whole.Preparing},
+		{"the whole bundle: the swap, and a second after it", s.Whole.Swapping, s.Reference.Whole.Swapping},
+		{"one route: control reads it", s.One.Reading, s.Reference.One.Reading},
+		{"one route: the node prepares it", s.One.Preparing, s.Reference.One.Preparing},
+		{"one route: the swap, and a second after it", s.One.Swapping, s.Reference.One.Swapping},
 	} {
-		fmt.Fprintf(b, "| %s | %d | %s | %s | %s | %d |\n", row.name, row.l.Count, ms(row.l.P50), ms(row.l.P99), ms(row.l.Max), row.l.Slow)
+		l, r := row.l, row.reference
+		fmt.Fprintf(b, "| %s | %d | %s | %s | %s | %d | %s | %s | %d |\n",
+			row.name, l.Count, ms(l.P50), ms(l.P99), ms(l.Max), l.Slow, ms(r.P99), ms(r.Max), r.Slow)
 	}
 }

@@ -30,7 +30,7 @@ func TestRequestsAreAssignedToThePhasesOfASwap(t *testing.T) {
 	s := &swaps{Rounds: []swapRound{{
 		Whole: true, Began: began, phases: phases{Offered: time.Second, Prepared: 2 * time.Second, Returned: 3 * time.Second},
 	}}}
-	s.assign([]sample{
+	s.assign(s.Rounds, []sample{
 		at(-time.Second, -999*time.Millisecond),
 		at(500*time.Millisecond, 502*time.Millisecond),
 		at(1900*time.Millisecond, 2100*time.Millisecond), // in two phases: preparing and swapping

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"runtime"
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/bench/harness"
@@ -13,7 +14,13 @@ import (
 type swaps struct {
 	Routes int         `json:"routes"`
 	Rounds []swapRound `json:"rounds"`
-	// Latencies of the requests in flight during each period.
+	swapLatencies
+	// Reference is a standalone node with the same load, whose delays are caused by the machine alone.
+	Reference swapLatencies `json:"reference"`
+}
+
+// swapLatencies holds the latencies of a node's requests that were in flight during each period.
+type swapLatencies struct {
 	Quiet latencies  `json:"quiet"` // no apply in progress
 	Whole duringSwap `json:"whole"`
 	One   duringSwap `json:"one_route"`
@@ -47,9 +54,7 @@ const (
 
 // measureSwaps sends a large bundle to one real node that forwards a steady load.
 func (b *bench) measureSwaps(ctx context.Context, r *report) error {
-	// The control node usually runs on another machine, so on few cores it must not compete with the node for
-	// CPU.
-	c, err := b.startCluster(ctx, "swap", "nice", "-n", "19")
+	c, err := b.startCluster(ctx, "swap", b.controlPrefix()...)
 	if err != nil {
 		return err
 	}
@@ -71,18 +76,25 @@ func (b *bench) measureSwaps(ctx context.Context, r *report) error {
 	if err := awaitReady(ctx, n.process, n.admin); err != nil {
 		return err
 	}
+	reference, err := c.startReferenceNode(ctx, backend.port)
+	if err != nil {
+		return err
+	}
+	defer reference.process.Kill()
 	s := &swaps{Routes: b.options.routes[len(b.options.routes)-1]}
-	load := startLoad("http://" + n.listen + "/service/000000")
+	load, referenceLoad := startLoad("http://"+n.listen+"/service/000000"), startLoad("http://"+reference.listen)
 	for i := range min(b.options.rounds, swapRounds) {
 		if err = s.round(ctx, c, n, small, backend.port, i); err != nil {
 			break
 		}
 	}
 	samples, failure := load.stop()
-	if err := errors.Join(err, failure); err != nil {
+	referenceSamples, referenceFailure := referenceLoad.stop()
+	if err := errors.Join(err, failure, referenceFailure); err != nil {
 		return err
 	}
-	s.assign(samples)
+	s.assign(s.Rounds, samples)
+	s.Reference.assign(s.Rounds, referenceSamples)
 	r.Swaps = s
 	return nil
 }
@@ -91,6 +103,9 @@ func (b *bench) measureSwaps(ctx context.Context, r *report) error {
 // single-route config; that last apply is not measured.
 func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte, port, i int) error {
 	for change, what := range []string{"the whole bundle", "one route of it"} {
+		// This process also sends and answers the measured requests, so it must be idle during the apply.
+		document := document(s.Routes, 33_000+2*i+change, "127.0.0.1", port)
+		runtime.GC()
 		if err := harness.Sleep(ctx, quietTime); err != nil {
 			return err
 		}
@@ -99,7 +114,6 @@ func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte
 			return err
 		}
 		round := swapRound{Whole: change == 0, Began: time.Now()}
-		document := document(s.Routes, 33_000+2*i+change, "127.0.0.1", port)
 		if round.phases, err = c.operator.apply(ctx, document, round.Began); err != nil {
 			return err
 		}
@@ -119,8 +133,8 @@ func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte
 }
 
 // assign attributes each request to every phase during which it was in flight.
-func (s *swaps) assign(samples []sample) {
-	for _, r := range s.Rounds {
+func (s *swapLatencies) assign(rounds []swapRound, samples []sample) {
+	for _, r := range rounds {
 		d := &s.One
 		if r.Whole {
 			d = &s.Whole
