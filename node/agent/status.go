@@ -65,9 +65,9 @@ func failOpenNote(backends iter.Seq[node.BackendStatus]) []string {
 	return []string{sanitize("too few healthy backends; routing to unhealthy backends: " + strings.Join(routes, ", "))}
 }
 
-// maxStatusBytes is the size at which the backend data of a Status is split. Encoding a message cannot be paced, and
-// takes about 10 ms per MiB.
-const maxStatusBytes = 256 << 10
+// maxStatusBytes is the maximum size of the backend data in one Status. It is well under the control node's 4
+// MiB message limit.
+const maxStatusBytes = 1 << 20
 
 // sendBackends sends m with the backends that changed since the last report, split over several messages if
 // necessary. If any backend was removed, it sends the full list.

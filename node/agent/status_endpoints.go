@@ -10,7 +10,7 @@ import (
 
 const (
 	// endpointsPerRow limits the endpoints in one backend status entry, to keep the entry well under
-	// the control node's 4 MiB message limit.
+	// maxStatusBytes.
 	endpointsPerRow = 500
 	// The minimum delay between endpoint change reports starts at changePause and grows by pausePerEndpoint for
 	// each endpoint, up to maxChangePause, because each report scans all endpoints.
