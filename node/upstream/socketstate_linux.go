@@ -4,13 +4,15 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // socketState queries the kernel about a connection without reading from it. It must not be used concurrently.
 type socketState struct {
-	raw  syscall.RawConn // nil if unavailable
-	poll func(uintptr)   // pollNow, bound once to avoid allocations
-	fds  [1]unix.PollFd
+	raw    syscall.RawConn // nil if unavailable
+	poll   func(uintptr)   // pollNow, bound once to avoid allocations
+	events int16           // result of pollNow
 }
 
 func (s *socketState) attach(c syscall.Conn) {
@@ -31,16 +33,7 @@ func (s *socketState) check() (readable, ended bool) {
 	if err := s.raw.Control(s.poll); err != nil {
 		return false, true // closed locally
 	}
-	got := s.fds[0].Revents
-	return got&unix.POLLIN != 0, got&(unix.POLLRDHUP|unix.POLLHUP|unix.POLLERR|unix.POLLNVAL) != 0
+	return s.events&unix.POLLIN != 0, s.events&(unix.POLLRDHUP|unix.POLLHUP|unix.POLLERR|unix.POLLNVAL) != 0
 }
 
-func (s *socketState) pollNow(fd uintptr) {
-	for {
-		s.fds[0] = unix.PollFd{Fd: int32(fd), Events: unix.POLLIN | unix.POLLRDHUP}
-		// Any other error is ENOMEM, which leaves Revents 0.
-		if _, err := unix.Poll(s.fds[:], 0); err != unix.EINTR {
-			return
-		}
-	}
-}
+func (s *socketState) pollNow(fd uintptr) { s.events, _ = socket.Poll(fd, unix.POLLIN|unix.POLLRDHUP) }

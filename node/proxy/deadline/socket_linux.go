@@ -4,6 +4,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // ReadTraffic returns the kernel's TCP byte counters, or zero if raw is nil or closed. If queued is true, it
@@ -27,7 +29,6 @@ func ReadTraffic(raw syscall.RawConn, queued bool) (t Traffic) {
 // closeDetector detects whether the peer has closed a connection, even if unread data remains. It is not safe
 // for concurrent use.
 type closeDetector struct {
-	fds    [1]unix.PollFd
 	closed bool
 	ask    func(uintptr) // d.poll, bound once to avoid an allocation per check
 }
@@ -43,7 +44,6 @@ func (d *closeDetector) check(raw syscall.RawConn) bool {
 }
 
 func (d *closeDetector) poll(fd uintptr) {
-	d.fds[0] = unix.PollFd{Fd: int32(fd), Events: unix.POLLRDHUP}
-	n, err := unix.Poll(d.fds[:], 0)
-	d.closed = err == nil && n > 0 && d.fds[0].Revents&(unix.POLLRDHUP|unix.POLLHUP|unix.POLLERR) != 0
+	events, _ := socket.Poll(fd, unix.POLLRDHUP)
+	d.closed = events&(unix.POLLRDHUP|unix.POLLHUP|unix.POLLERR) != 0
 }

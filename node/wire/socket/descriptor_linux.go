@@ -34,12 +34,23 @@ func setOption(fd uintptr, level, name, value int) {
 	syscall.RawSyscall6(unix.SYS_SETSOCKOPT, fd, uintptr(level), uintptr(name), uintptr(unsafe.Pointer(&v)), unsafe.Sizeof(v), 0)
 }
 
+// Poll returns the events that are pending on fd, without blocking; see poll(2). ok is false if the kernel is out of
+// memory.
+func Poll(fd uintptr, events int16) (pending int16, ok bool) {
+	for {
+		socket, atOnce := unix.PollFd{Fd: int32(fd), Events: events}, unix.Timespec{}
+		_, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
+			uintptr(unsafe.Pointer(&socket)), 1, uintptr(unsafe.Pointer(&atOnce)), 0, 0, 0)
+		if errno != unix.EINTR {
+			return socket.Revents, errno == 0
+		}
+	}
+}
+
 // Readable polls fd without blocking. It returns true on error.
 func Readable(fd uintptr) bool {
-	socket, atOnce := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
-	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
-		uintptr(unsafe.Pointer(&socket)), 1, uintptr(unsafe.Pointer(&atOnce)), 0, 0, 0)
-	return n > 0 || errno != 0
+	pending, ok := Poll(fd, unix.POLLIN)
+	return pending != 0 || !ok
 }
 
 // syscallError wraps errno in an [os.SyscallError] for the named system call. It returns nil if errno is 0.
