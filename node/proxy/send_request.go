@@ -47,9 +47,6 @@ func (fw *forwarder) sendRequest() *Failure {
 
 // sendSeparately sends fw.out and the rest of the request in two writes that share packets.
 func (fw *forwarder) sendSeparately(rest []byte) *Failure {
-	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.within(fw.route.timeouts.Idle)) {
-		return fw.attemptFailure(context.Canceled, false)
-	}
 	if _, err := fw.attempt.conn.Plain().WriteMore(fw.out); err != nil {
 		return fw.writeFailed(err)
 	}
@@ -115,7 +112,7 @@ func (fw *forwarder) writeFailed(err error) *Failure {
 	return fw.readResponse()
 }
 
-// minSeparateWrite is the size in bytes from which copying a body costs more than additional system calls.
+// minSeparateWrite is the minimum body size, in bytes, for which a second write is cheaper than a copy.
 const minSeparateWrite = 24 << 10
 
 // appendBufferedBody appends the buffered body bytes to the head, and reports whether the body is complete. If

@@ -32,3 +32,16 @@ func TestBufferedBodiesArriveWhole(t *testing.T) {
 		t.Errorf("%d backend connections, want 1", n)
 	}
 }
+
+func TestLargeBufferedBodyIsResentAfterStaleConnection(t *testing.T) {
+	b, conns := Scripted(t, onceThenSilent, echoBodies)
+	w := Connect(t, Start(t, RootSite(b.Port())))
+	w.Send(RawGet("/"))
+	w.Want("GET", 200, "first")
+	body := Incompressible(1, 28<<10) // arrives with the head, in one segment and one buffer
+	w.Send(sizedRequest("PUT", body))
+	w.Want("PUT", 200, body)
+	if n := conns(); n != 2 {
+		t.Errorf("%d backend connections, want 2", n)
+	}
+}

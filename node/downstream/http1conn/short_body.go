@@ -20,7 +20,7 @@ const (
 )
 
 // awaitShortBody reads the rest of a short body, which usually follows the head closely. The request can then
-// be forwarded in one write, without an upload goroutine. If the client pauses, the request proceeds with a
+// be forwarded at once, without an upload goroutine. If the client pauses, the request proceeds with a
 // partial body, since the client may be waiting for the backend.
 func (c *conn) awaitShortBody() {
 	r := &c.x.Request

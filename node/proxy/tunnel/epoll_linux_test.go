@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 func TestBackendSlotIsReleasedAtEnd(t *testing.T) {
@@ -364,4 +365,32 @@ func TestDataAndEOFArriveBeforeStart(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestShortExchangeTakesOneRound(t *testing.T) {
+	s, r := newManualReactor(t)
+	client, near := tcpPair(t)
+	backend, far := tcpPair(t)
+	nearFD, _ := socket.New(near.(*net.TCPConn)).Descriptor()
+	io.WriteString(client, "ping")
+	waitForData(t, int32(nearFD), len("ping"))
+	startTunnelAs(t, s, Tunnel{Client: near, Backend: far}, client, backend)
+	tunnel := r.slots[0].tunnel
+	if n := tunnel.totals().ToBackend.Bytes; n != 4 {
+		t.Fatalf("Start forwarded %d bytes, want 4", n)
+	}
+	expect(t, backend, "request", []byte("ping"))
+
+	io.WriteString(backend, "pong")
+	backend.Close()
+	testenv.Eventually(t, "the FIN has arrived", func() bool {
+		events, _ := socket.Poll(uintptr(tunnel.halves[toClient].fd), unix.POLLRDHUP)
+		return events != 0
+	})
+	r.round()
+	if r.served != 0 || tunnel.halves[toClient].step != stepDone {
+		t.Fatalf("step %d after %d queued reads, want EOF to be forwarded with the data", tunnel.halves[toClient].step, r.served)
+	}
+	expect(t, client, "response", []byte("pong"))
+	expectEOF(t, client)
 }
