@@ -149,10 +149,12 @@ func checkSane(t *testing.T, name, stderr string) {
 }
 
 // bareEnvironment returns the variables that a process needs. The user's PYSERVE_ variables and ~/.pyserve must not
-// affect the tests, except for the one that selects the batching mode to test.
+// affect the tests, except for those that select the I/O model to test.
 func bareEnvironment(home string) []string {
 	env := []string{"HOME=" + home, "NO_COLOR=1"}
-	for _, name := range []string{"PATH", "TMPDIR", "GORACE", "GOCOVERDIR", "PYSERVE_WRITE_BATCHING"} {
+	for _, name := range []string{
+		"PATH", "TMPDIR", "GORACE", "GOCOVERDIR", "PYSERVE_WRITE_BATCHING", "PYSERVE_EVENT_LOOPS",
+	} {
 		if value, ok := os.LookupEnv(name); ok {
 			env = append(env, name+"="+value)
 		}

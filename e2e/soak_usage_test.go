@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,7 +23,7 @@ const (
 	goroutineSlack = 8
 	socketSlack    = 8
 	pipeSlack      = 64
-	otherSlack     = 4
+	otherSlack     = 4 // and as many for each event loop
 )
 
 // keptFor exceeds a node's idle timeout for backend connections.
@@ -161,7 +162,7 @@ func (l usage) above(before usage) string {
 		l.goroutines > before.goroutines+goroutineSlack,
 		l.sockets-l.kept > before.sockets-before.kept+socketSlack,
 		l.pipes > before.pipes+pipeSlack,
-		l.other > before.other+otherSlack:
+		l.other > before.other+otherSlack*(1+runtime.GOMAXPROCS(0)):
 		return fmt.Sprintf("%s; before: %s", l, before)
 	}
 	return ""

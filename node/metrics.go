@@ -9,6 +9,7 @@ import (
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // metric declares a metric and reads its values.
@@ -93,6 +94,21 @@ var metrics = []metric{
 		func(s *snapshot, add addSeries) { batches, _ := s.node.batcher.Totals(); add(float64(batches)) }},
 	{"batched_writes_total", counter, nil, "Socket writes submitted in batches.",
 		func(s *snapshot, add addSeries) { _, writes := s.node.batcher.Totals(); add(float64(writes)) }},
+
+	{"event_loop_tasks", gauge, []string{"loop"},
+		"HTTP/1.1 connections and HTTP/2 requests on an event loop; see --event-loops.",
+		forLoops(func(l loop.Stats) float64 { return float64(l.Tasks) })},
+	{"event_loop_operations_total", counter, []string{"loop"}, "Socket reads and writes performed by an event loop.",
+		forLoops(func(l loop.Stats) float64 { return float64(l.Operations) })},
+	{"event_loop_lag_seconds_total", counter, []string{"loop"},
+		"Time that checks waited for an event loop. Divide by pyserve_event_loop_checks_total for the mean lag.",
+		forLoops(func(l loop.Stats) float64 { return l.Lag.Seconds() })},
+	{"event_loop_checks_total", counter, []string{"loop"},
+		"Checks of an event loop, up to 40 per second while it is in use.",
+		forLoops(func(l loop.Stats) float64 { return float64(l.Checks) })},
+	{"event_loop_stalls_total", counter, []string{"loop"},
+		"Tasks moved off an event loop because they held it for over 25 ms, for example under CPU throttling.",
+		forLoops(func(l loop.Stats) float64 { return float64(l.Stalls) })},
 
 	{"access_log_written_total", counter, nil, "Requests written to the access log.",
 		func(s *snapshot, add addSeries) {
@@ -326,4 +342,16 @@ func oneIf(condition bool) float64 {
 		return 1
 	}
 	return 0
+}
+
+func forLoops(value func(loop.Stats) float64) func(*snapshot, addSeries) {
+	return func(s *snapshot, add addSeries) {
+		all := s.node.loops.Stats()
+		if all == nil { // loops are off
+			all = make([]loop.Stats, 1)
+		}
+		for i, l := range all {
+			add(value(l), strconv.Itoa(i+1))
+		}
+	}
 }

@@ -38,6 +38,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/dns"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	"github.com/pyserve/pyserve/node/wire/batch"
+	"github.com/pyserve/pyserve/node/wire/loop"
 	"github.com/pyserve/pyserve/node/wire/splice"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -61,6 +62,8 @@ type Options struct {
 	Memory *budget.Budget
 	// WriteBatching determines when socket writes are batched.
 	WriteBatching batch.Mode
+	// EventLoops determines when connections are served on event loops.
+	EventLoops batch.Mode
 	// Files configures the routes that serve files.
 	Files files.Options
 	// Logger is optional.
@@ -94,6 +97,7 @@ type Options struct {
 	// Tests set these to replace the network; see upstream.Options.
 	resolver    dns.Resolver
 	dialContext func(ctx context.Context, network, address string) (net.Conn, error)
+	inspectTask func() func(func() bool) // see loop.Options.Inspect
 }
 
 // Node is a data plane instance: it accepts client connections and proxies their traffic. It is safe for
@@ -107,6 +111,7 @@ type Node struct {
 	quotas       *quotaSync
 	sharer       *concurrency.Sharer
 	batcher      *batch.Batcher // nil if writes are not batched
+	loops        *loop.Set      // may be nil
 	tunnels      *tunnel.Set
 	proxy        *proxy.Proxy
 	tcp          tcpForwarder
@@ -183,6 +188,7 @@ func New(o Options) (*Node, error) {
 		mirrors: mirror.NewSender(), traces: tracing.NewExporter(o.Name, logger), recent: recentrequests.New(),
 		changed: newNotifier(), stopped: make(chan struct{}), created: time.Now(),
 	}
+	n.loops = loop.New(loop.Options{Mode: o.EventLoops, Batcher: batcher, Logger: logger, Inspect: o.inspectTask})
 	n.files = files.NewLibrary(o.Files, logger)
 	n.limit = listener.NewLimit(0, n.tunnels.Len)
 	n.lifetime, n.endLifetime = context.WithCancel(context.Background())
@@ -204,7 +210,7 @@ func New(o Options) (*Node, error) {
 	n.traces.UseDialer(n.registry.DialService)
 	n.proxy, err = proxy.New(proxy.Options{
 		Tunnels: n.tunnels, Meter: counts, Challenges: &n.certificates.Challenges, AccessLog: o.AccessLog, Logger: logger,
-		Mirrors: n.mirrors, Sample: n.recent, Memory: o.Memory,
+		Mirrors: n.mirrors, Sample: n.recent, Memory: o.Memory, Loops: n.loops,
 	})
 	if err == nil {
 		err = n.registerMetrics()
@@ -233,6 +239,7 @@ func (n *Node) close() {
 	n.registry.Close()
 	n.auth.Close()
 	n.files.Close()
+	n.loops.Close()
 	n.batcher.Close()
 	splice.CloseIdle() // process-wide; other nodes in the process reopen pipes as needed
 	n.meter.Unregister()

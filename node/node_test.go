@@ -2,6 +2,7 @@ package node
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -24,6 +25,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
+	"github.com/pyserve/pyserve/node/wire/loop/looptest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -32,6 +34,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func newNode(t *testing.T, o Options) *Node {
 	t.Helper()
+	o.EventLoops, o.inspectTask = cmp.Or(o.EventLoops, looptest.Mode()), looptest.Guard(t)
 	n, err := New(o)
 	if err != nil {
 		t.Fatal(err)

@@ -31,7 +31,7 @@ type nodeOptions struct {
 	accessLog, accessLogFormat, advertiseGossip     string
 	accessLogFields                                 []string
 	accessLogMaxSize, accessLogKeep                 uint
-	maxMemory, writeBatching                        string
+	maxMemory, writeBatching, eventLoops            string
 	allowFiles                                      []string
 	publicAddresses                                 []string
 	ephemeral, pprof                                bool
@@ -130,6 +130,8 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			"closes them immediately")
 	f.StringVar(&o.maxMemory, "max-memory", "",
 		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
+	f.StringVar(&o.eventLoops, "event-loops", string(batch.Auto),
+		"serve HTTP/1.1 and HTTP/2 on one event loop per core on Linux: auto (under load), always or off")
 	f.StringVar(&o.writeBatching, "write-batching", string(batch.Auto),
 		"batch socket writes into fewer system calls on Linux: auto (under load), always or off")
 	f.StringVar(&o.docker, "docker", "", "Docker socket, such as unix:///var/run/docker.sock; "+

@@ -247,6 +247,10 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return fmt.Errorf("--write-batching: %w", err)
 	}
+	eventLoops, err := batch.ParseMode(o.eventLoops)
+	if err != nil {
+		return fmt.Errorf("--event-loops: %w", err)
+	}
 	memoryBudget, err := memory.NewBudget(o.maxMemory, os.DirFS("/"), logger)
 	if err != nil {
 		return err
@@ -286,7 +290,7 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	}
 	p.node, err = node.New(node.Options{
 		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry,
-		AccessLog: p.accessLog, Memory: memoryBudget, Files: files, WriteBatching: batching,
+		AccessLog: p.accessLog, Memory: memoryBudget, Files: files, WriteBatching: batching, EventLoops: eventLoops,
 		PublishVotes: m.publishVotes, PeerCapacity: m.peerCapacity, RequestQuota: m.requestQuota,
 		Inherited: inherited, InheritedHTTP3: o.predecessor.HTTP3Sockets(), Activated: o.activated,
 	})

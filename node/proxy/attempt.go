@@ -71,6 +71,7 @@ func (fw *forwarder) logRetry(failed, next *upstream.Backend, f *Failure) {
 	if !fw.Logger.Enabled(context.Background(), slog.LevelDebug) {
 		return
 	}
+	fw.leaveLoop()
 	about := []any{"route", fw.route.name, "request_id", string(fw.client.RequestID), "failed", failed.Address(),
 		"backend", next.Address()}
 	if f != nil {
@@ -188,12 +189,13 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	as, protocol := fw.translate.tlsIdentity(b), fw.protocol(b)
 	as.ProxyHeader = fw.proxyHeader(b)
 	if protocol != upstream.HTTP1 {
+		fw.leaveLoop()
 		if c := b.TakeStream(fw.route.keepAlive, as); c != nil {
 			return fw.use(c)
 		}
 	}
 	if protocol != upstream.HTTP2 && kept && fw.route.keepAlive != noKeepAlive {
-		if c := b.TakeAs(fw.route.keepAlive, as); c != nil {
+		if c := b.TakeAs(fw.route.keepAlive, as, fw.Task.Home()); c != nil {
 			return fw.use(c)
 		}
 	}
@@ -214,7 +216,9 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	case upstream.Negotiated:
 		open = (*upstream.Backend).OpenNegotiated
 	}
-	c, err := fw.selection.Open(ctx, open, as)
+	var c *upstream.Conn
+	var err error
+	fw.offload(func() { c, err = fw.selection.Open(ctx, open, as) })
 	if err != nil {
 		return fw.dialFailure(err)
 	}
@@ -241,6 +245,10 @@ func (fw *forwarder) use(c *upstream.Conn) *Failure {
 		}
 		c.Conn = fw.attempt.web
 	}
+	if c.Plain() == nil {
+		fw.leaveLoop()
+	}
+	c.Plain().Bind(fw.Task)
 	fw.attempt.conn, fw.attempt.private = c, false
 	fw.BackendConn.Store(c)
 	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.within(fw.route.timeouts.Idle)) {
@@ -256,6 +264,7 @@ func (fw *forwarder) closeBackend() {
 		return
 	}
 	fw.BackendConn.Store(nil)
+	fw.attempt.conn.Plain().Unbind()
 	fw.attempt.conn.Close()
 	if !fw.upload.to.leaving {
 		fw.upload.end(fw.attempt.conn)
@@ -277,6 +286,7 @@ func (fw *forwarder) endBackend(fine bool) {
 		fw.closeBackend()
 		return
 	}
+	fw.attempt.conn.Plain().Unbind()
 	switch {
 	case fw.attempt.conn.IsStream():
 		fw.attempt.conn.Keep(fw.attempt.keepAlive)

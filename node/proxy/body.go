@@ -139,6 +139,7 @@ func (x *Exchange) stream(r *filter.Response, out *Response) *Failure {
 		b = x.filterBody(out.Body, r.Length)
 	}
 	if b != nil {
+		x.leaveLoop()
 		defer b.release(&x.filteredBodies)
 		if f := b.transform(); f != nil {
 			return f

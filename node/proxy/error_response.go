@@ -16,6 +16,7 @@ import (
 
 // fail sends an error response unless a response has already started, and records the failure.
 func (x *Exchange) fail(f *Failure) {
+	x.leaveLoop() // logging may block
 	if x.result.headSent {
 		f.Status = 0
 		if x.isCall() && x.result.grpcStatus == 0 && (f.Class != ClassClient || errors.Is(f.Err, http1.BodyTooLong)) {

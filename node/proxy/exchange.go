@@ -26,6 +26,7 @@ func (p *Proxy) NewExchange() *Exchange {
 		Proxy: p, pathBuffer: make([]byte, 0, pathBufferSize), hostBuffer: make([]byte, 0, hostBufferSize),
 	}}
 	x.ctx = filter.NewContext(x, &x.Request, &x.client, &p.shared)
+	x.routed = routedRequest{&x.Request, &x.request}
 	x.backend.init(&x.request)
 	x.record = recorder{request: &x.request, backend: &x.backend}
 	return x
@@ -113,6 +114,9 @@ func (x *Exchange) serve() *Failure {
 	}
 	if f != nil || x.result.headSent {
 		return f
+	}
+	if x.needsGoroutine() {
+		x.leaveLoop()
 	}
 	if f := x.checkMaintenance(); f != nil {
 		return f

@@ -28,29 +28,36 @@ import (
 //   - The operator's edits run last, so other filters see the original request and any header can be
 //     overridden.
 var filterTable = []filterEntry{
-	{"error_pages", prebuilt(func(s *routeSpec) *errorpage.Set { return s.route.errorPages })},
-	{"compression", option((*resourcev1.Route).GetCompression, compression.New)},
-	{"ip", prebuilt(func(s *routeSpec) *ip.Filter { return s.route.access.Addresses })},
-	{"cors", option((*resourcev1.Route).GetCors, cors.New)},
-	{"security_headers", option((*resourcev1.Route).GetSecurityHeaders, security.New)},
-	{"rate_limit", compileRateLimit},
-	{"auth", prebuilt(func(s *routeSpec) *auth.Policy { return s.route.access.Auth })},
-	{"fault", option((*resourcev1.Route).GetFault, fault.New)},
-	{"rewrite", prebuilt(func(s *routeSpec) *rewrite.Path { return s.route.rules.Path })},
-	{"mirror", prebuilt(func(s *routeSpec) *mirror.Target { return s.route.mirror })},
-	{"request_headers", prebuilt(func(s *routeSpec) *rewrite.RequestEdits { return s.route.rules.RequestHeaders })},
-	{"cache", compileCache},
-	{"response_headers", prebuilt(func(s *routeSpec) *rewrite.ResponseEdits { return s.route.rules.ResponseHeaders })},
+	{"error_pages", nonblocking, prebuilt(func(s *routeSpec) *errorpage.Set { return s.route.errorPages })},
+	{"compression", nonblocking, option((*resourcev1.Route).GetCompression, compression.New)},
+	{"ip", nonblocking, prebuilt(func(s *routeSpec) *ip.Filter { return s.route.access.Addresses })},
+	{"cors", nonblocking, option((*resourcev1.Route).GetCors, cors.New)},
+	{"security_headers", nonblocking, option((*resourcev1.Route).GetSecurityHeaders, security.New)},
+	{"rate_limit", nonblocking, compileRateLimit},
+	{"auth", mayBlock, prebuilt(func(s *routeSpec) *auth.Policy { return s.route.access.Auth })},
+	{"fault", nonblocking, option((*resourcev1.Route).GetFault, fault.New)},
+	{"rewrite", nonblocking, prebuilt(func(s *routeSpec) *rewrite.Path { return s.route.rules.Path })},
+	{"mirror", mayBlock, prebuilt(func(s *routeSpec) *mirror.Target { return s.route.mirror })},
+	{"request_headers", nonblocking,
+		prebuilt(func(s *routeSpec) *rewrite.RequestEdits { return s.route.rules.RequestHeaders })},
+	{"cache", mayBlock, compileCache},
+	{"response_headers", nonblocking,
+		prebuilt(func(s *routeSpec) *rewrite.ResponseEdits { return s.route.rules.ResponseHeaders })},
 }
 
 // sourceTable lists the constructors of all sources, in the order in which a route tries them. A constructor
-// returns nil if the route does not use the source.
+// returns nil if the route does not use the source. These sources must not block.
 var sourceTable = []func(*resourcev1.Route) (source.Source, error){fixed.New, redirect.New}
 
 type filterEntry struct {
 	key     string
+	blocks  bool
 	compile compileFunc
 }
+
+// Values of filterEntry.blocks. A nonblocking filter may run on an event loop. It must not wait, except in
+// Context.Sleep, or compute for long, except in a BodyWriter.
+const nonblocking, mayBlock = false, true
 
 // compileFunc returns a route's filter, or nil if the route does not use it.
 type compileFunc func(*routeSpec) (filter.Filter, error)
@@ -104,6 +111,7 @@ type chain struct {
 	response []filter.ResponseFilter
 	body     []filter.BodyFilter
 	sources  []source.Source
+	mayBlock bool // a filter or source cannot run on an event loop
 }
 
 func compileChain(spec *routeSpec) (c chain, err error) {
@@ -115,6 +123,7 @@ func compileChain(spec *routeSpec) (c chain, err error) {
 		if f == nil {
 			continue
 		}
+		c.mayBlock = c.mayBlock || entry.blocks
 		c.all = append(c.all, keyed[filter.Filter]{entry.key, f})
 		if f, ok := f.(filter.RequestFilter); ok {
 			c.request = append(c.request, keyed[filter.RequestFilter]{entry.key, f})
@@ -139,7 +148,7 @@ func compileChain(spec *routeSpec) (c chain, err error) {
 		}
 	}
 	if s := spec.route.files; s != nil { // prebuilt, because it needs the node's sites
-		c.sources = append(c.sources, s)
+		c.sources, c.mayBlock = append(c.sources, s), true
 	}
 	return c, nil
 }

@@ -83,6 +83,9 @@ func (fw *forwarder) forward() *Failure {
 	if fw.response.Status == http.StatusSwitchingProtocols {
 		return fw.finishUpload()
 	}
+	if fw.response.ContentLength > maxLoopBody {
+		fw.leaveLoop()
+	}
 	fw.claimResponse()
 	return nil
 }

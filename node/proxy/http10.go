@@ -28,6 +28,7 @@ var errNoLength = errors.New("HTTP/1.0 backend does not support chunked encoding
 // chunked encoding and processes the request without its body (RFC 9112 section 6.1). If b's version is
 // unknown, a slow body remains chunked.
 func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
+	fw.leaveLoop()
 	if !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 		return fw.attemptFailure(context.Canceled, false)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/wire/batch"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -16,7 +17,7 @@ func newAskerOver2(t testing.TB) *asker {
 	t.Helper()
 	site := RootSite(nodetest.NewRawBackend(t, nodetest.RespondOverHTTP2).Port())
 	site.Backends[0].HTTP2 = resourcev1.Http2_HTTP2_TRUE
-	p := StartWith(t, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, site)
+	p := StartWith(t, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}, EventLoops: batch.Auto}, site)
 	w := Connect(t, p)
 	w.Send(RawGet("/"))
 	head := w.Head("HTTP/1.1 200 ")

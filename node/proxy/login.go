@@ -159,6 +159,7 @@ func (fw *forwarder) loginBackend() *upstream.Backend {
 		!bindsConnection(&fw.Request.Fields, http1.Authorization) {
 		return nil // Basic and Bearer identify the client in each request
 	}
+	fw.leaveLoop()
 	var gone <-chan struct{}
 	if fw.Stream != nil {
 		gone = fw.Stream.Done()

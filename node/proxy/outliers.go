@@ -11,6 +11,10 @@ import (
 // reportAttempt reports an attempt's outcome to b's pool. Client errors and local resource shortages do not
 // count against the backend. A response that started successfully is reported later, by reportEnd.
 func (fw *forwarder) reportAttempt(b *upstream.Backend, f *Failure) {
+	succeeds := f == nil && fw.outcome() == outlier.Success
+	if !succeeds {
+		fw.leaveLoop() // an ejection logs and rebuilds pools
+	}
 	switch {
 	case f == nil || f.responded:
 		b.Responded()
@@ -18,7 +22,7 @@ func (fw *forwarder) reportAttempt(b *upstream.Backend, f *Failure) {
 		b.NoResponse(time.Since(fw.result.begun), true)
 	}
 	switch {
-	case f == nil && fw.outcome() == outlier.Success:
+	case succeeds:
 		fw.attempt.succeeding = b
 	case f == nil:
 		fw.selection.Pool.Observe(b, outlier.ErrorResponse)

@@ -23,6 +23,7 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/selection"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // Table holds a listener's routes in one generation. It is immutable once requests use it.
@@ -98,6 +99,8 @@ type Options struct {
 	Memory *budget.Budget
 	// Sample records requests for `pyservectl plan`; see [Table].
 	Sample *recentrequests.Sample
+	// Loops serves HTTP/1 connections and HTTP/2 requests under load.
+	Loops *loop.Set
 	// HeadTimeout is the timeout for reading a request head. The default is 10 s.
 	HeadTimeout time.Duration
 	// IdleTimeout is the idle timeout of client connections. The default is 90 s.
@@ -108,6 +111,7 @@ type Options struct {
 type Proxy struct {
 	tunnels     Tunnels
 	Meter       *meter.Set
+	Loops       *loop.Set // nil if all connections use goroutines
 	accessLog   *accesslog.Log
 	Logger      *slog.Logger
 	headTimeout atomic.Int64 // nanoseconds, as is idleTimeout
@@ -146,7 +150,7 @@ func New(o Options) (*Proxy, error) {
 	p := &Proxy{
 		tunnels: o.Tunnels, Meter: o.Meter, accessLog: o.AccessLog, Logger: o.Logger,
 		unrouted: o.Meter.Route(noRoute), cookies: selection.NewCookies(), challenges: o.Challenges,
-		mirrors: o.Mirrors, sample: o.Sample,
+		mirrors: o.Mirrors, sample: o.Sample, Loops: o.Loops,
 		memory: o.Memory, cache: cache.NewStore(o.Memory),
 	}
 	if p.challenges == nil {

@@ -20,6 +20,7 @@ type request struct {
 	clientConn
 	requestState
 	Request http1.Request
+	routed  routedRequest // refers to Request
 	ctx     filter.Context
 
 	pathBuffer, hostBuffer []byte // scratch space for normalizing the path and host
@@ -44,6 +45,7 @@ type requestState struct {
 	route        *Route
 	lookedUp     bool             // the route lookup has run
 	webCall      grpcweb.Protocol // the protocol that is translated to gRPC, if any
+	offLoop      bool             // see SuitsLoop
 	mirrored     bool             // the request is copied to the route's mirror
 	accept       string           // the Accept header of a head that could not be parsed
 	sleepFailure *Failure         // reason that Sleep returned early
@@ -67,6 +69,7 @@ type result struct {
 // pause waits for d. It reports false if the request was interrupted, for example because the deadline given by
 // due passed.
 func (req *request) pause(d time.Duration, due int64) bool {
+	req.leaveLoop()
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	defer cancel()
 	req.Dialing.Store(&cancel)

@@ -58,7 +58,7 @@ func (rec *recorder) loggable(target []byte) []byte {
 // checkAmbiguity rejects a path that the backend may interpret as belonging to a route with different
 // restrictions. Otherwise //admin or /a%2F..%2Fadmin would reach the protected /admin through a public route.
 func (x *Exchange) checkAmbiguity(host, path []byte) *Failure {
-	other, err := x.table.conflictingRoute(x.route, host, path, &x.Request, cors.Announced(&x.Request))
+	other, err := x.table.conflictingRoute(x.route, host, path, &x.routed, cors.Announced(&x.Request))
 	switch {
 	case err != nil:
 		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long to be compared with the routes.", err)

@@ -76,7 +76,11 @@ func (x *Exchange) lookUp() *Failure {
 		f.setting = "server.tcp: a route's sni matches this host"
 		return f
 	}
-	found, compared, ok, err := x.table.findByPath(host, path, &x.Request, cors.Announced(&x.Request))
+	preflight := cors.Announced(&x.Request)
+	if preflight != nil || len(path) > maxLoopPath { // several lookups, or a slow regex rewrite
+		x.leaveLoop()
+	}
+	found, compared, ok, err := x.table.findByPath(host, path, &x.routed, preflight)
 	x.ctx.Target.Matched = compared
 	x.ctx.Target.Host, x.lookedUp = host, err == nil
 	switch {

@@ -26,6 +26,7 @@ func (fw *forwarder) selectFirst() (*upstream.Backend, *Failure) {
 
 // waitForPermit waits until a backend has capacity, the request times out, or the client disconnects.
 func (fw *forwarder) waitForPermit() (*upstream.Backend, *Failure) {
+	fw.leaveLoop()
 	w, err := fw.selection.Queue()
 	if err != nil {
 		return nil, unavailable(err)

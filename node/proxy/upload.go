@@ -95,6 +95,7 @@ func (u *upload) newSource(attemptEnd int64) uploadSource {
 
 // startUpload starts the goroutine that sends the rest of the body. upload.end stops it.
 func (fw *forwarder) startUpload() *Failure {
+	fw.leaveLoop()
 	fw.upload.outcome = uploadOutcome{}
 	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.attempt.end) {
 		return fw.attemptFailure(context.Canceled, false)

@@ -29,6 +29,7 @@ type Conn struct {
 
 	// Guarded by backend.conns.mu.
 	older, newer *Conn // idle list links
+	home         int   // index of the idle list
 	since, until int64 // idle start and expiry, on the registry's clock
 	idle, closed bool
 	held         bool // see Hold
@@ -112,11 +113,12 @@ func (b *Backend) Adopt(tcp *net.TCPConn) *Conn {
 // and preferring it lets the others time out. Take does not call Alive or allocate.
 //
 // Connections idle for longer than maxIdle are left for other callers. Zero means Options.IdleTimeout.
-func (b *Backend) Take(maxIdle time.Duration) *Conn { return b.TakeAs(maxIdle, Identity{}) }
+func (b *Backend) Take(maxIdle time.Duration) *Conn { return b.TakeAs(maxIdle, Identity{}, 0) }
 
-// TakeAs is like Take but returns only connections opened with the same identity.
-func (b *Backend) TakeAs(maxIdle time.Duration, as Identity) *Conn {
-	return b.conns.take(int64(maxIdle), as)
+// TakeAs is like Take but returns only connections opened with the same identity. It prefers those of the event
+// loop home; see [socket.Conn.Home].
+func (b *Backend) TakeAs(maxIdle time.Duration, as Identity, home int) *Conn {
+	return b.conns.take(int64(maxIdle), as, home)
 }
 
 // Version is the highest HTTP/1 version that a backend has responded with.

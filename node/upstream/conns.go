@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 )
 
-// conns tracks a backend's connections. Idle connections form a list ordered by last use. Take and Keep work
-// at the newest end. Expired and surplus connections are closed at the oldest end, since the backend would
-// close those first.
+// conns tracks a backend's connections. Idle connections form lists ordered by last use, one for each event loop and
+// one for goroutines. Take and Keep work at the newest end. Expired and surplus connections are closed at the oldest
+// end, since the backend would close those first.
 type conns struct {
 	capacity int      // maximum number of idle connections
 	clock    *sweeper // shared by the registry
@@ -20,9 +20,9 @@ type conns struct {
 	// mu guards the fields below and the marked fields of Conn. It is a leaf lock, and is not held while
 	// closing a connection, which may block with TLS.
 	mu             sync.Mutex
-	newest, oldest *Conn
-	ended          bool // the backend was released
-	open, idle     int  // open includes idle
+	lists          []idleList // indexed by Conn.home; allocated lazily
+	ended          bool       // the backend was released
+	open, idle     int        // open includes idle
 	opened, reused uint64
 	held           map[*Conn]struct{} // connections between Hold and Resume; allocated lazily
 
@@ -30,6 +30,8 @@ type conns struct {
 	// cache line with the locked fields.
 	busy atomic.Int64
 }
+
+type idleList struct{ newest, oldest *Conn }
 
 // dialStarted counts a connection as busy before it is open. Otherwise a backend whose dials hang would look
 // idle.
@@ -135,13 +137,22 @@ const maxTries = 256
 
 // take returns the newest connection that has been idle for at most maxIdle nanoseconds. A zero maxIdle means
 // the registry's idle timeout. The sweeper enforces that timeout, so the sweeper's coarse clock is accurate
-// enough.
-func (s *conns) take(maxIdle int64, as Identity) *Conn {
+// enough. The list home is tried first, because moving a connection to another poller takes several system calls.
+func (s *conns) take(maxIdle int64, as Identity, home int) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	for i := range s.lists {
+		if c := s.takeFrom(&s.lists[(home+i)%len(s.lists)], maxIdle, as); c != nil {
+			return c
+		}
+	}
+	return nil
+}
+
+func (s *conns) takeFrom(list *idleList, maxIdle int64, as Identity) *Conn {
 	now := s.clock.now.Load()
 	tries := maxTries
-	for c := s.newest; c != nil && tries > 0; c, tries = c.older, tries-1 {
+	for c := list.newest; c != nil && tries > 0; c, tries = c.older, tries-1 {
 		if maxIdle != 0 || c.until != 0 {
 			now = s.clock.current()
 		}
@@ -169,7 +180,7 @@ func (s *conns) keep(c *Conn, idle int64) (surplus *Conn) {
 	case s.ended:
 		return c
 	case s.idle == s.capacity:
-		surplus = s.oldest
+		surplus = s.oldest()
 		s.unlink(surplus)
 	}
 	c.since, c.until, c.reused = s.clock.now.Load(), 0, true
@@ -181,29 +192,44 @@ func (s *conns) keep(c *Conn, idle int64) (surplus *Conn) {
 	return surplus
 }
 
+// oldest returns the connection that has been idle for longest, or nil. The caller holds mu.
+func (s *conns) oldest() (c *Conn) {
+	for _, list := range s.lists {
+		if c == nil || list.oldest != nil && list.oldest.since < c.since {
+			c = list.oldest
+		}
+	}
+	return c
+}
+
 // link adds c to the idle list. Both link and unlink require mu.
 func (s *conns) link(c *Conn) {
-	c.older, c.idle = s.newest, true
-	if s.newest != nil {
-		s.newest.newer = c
-	} else {
-		s.oldest = c
+	for c.home = c.plain.Home(); c.home >= len(s.lists); {
+		s.lists = append(s.lists, idleList{})
 	}
-	s.newest = c
+	list := &s.lists[c.home]
+	c.older, c.idle = list.newest, true
+	if list.newest != nil {
+		list.newest.newer = c
+	} else {
+		list.oldest = c
+	}
+	list.newest = c
 	s.idle++
 	s.busy.Add(-1)
 }
 
 func (s *conns) unlink(c *Conn) {
+	list := &s.lists[c.home]
 	if c.newer != nil {
 		c.newer.older = c.older
 	} else {
-		s.newest = c.older
+		list.newest = c.older
 	}
 	if c.older != nil {
 		c.older.newer = c.newer
 	} else {
-		s.oldest = c.newer
+		list.oldest = c.newer
 	}
 	c.older, c.newer, c.idle = nil, nil, false
 	s.idle--
@@ -224,7 +250,7 @@ func (s *conns) expire(limit, now int64) int {
 // whether it closed a connection.
 func (s *conns) closeOldest() bool {
 	s.mu.Lock()
-	c := s.oldest
+	c := s.oldest()
 	if c != nil {
 		s.unlink(c)
 	} else {
@@ -253,13 +279,15 @@ func (s *conns) end() {
 // detach unlinks the expired connections, for the caller to close without the lock. The caller holds mu.
 func (s *conns) detach(limit, now int64) []*Conn {
 	var old []*Conn
-	for c := s.oldest; c != nil; {
-		next := c.newer
-		if c.until == 0 && c.since <= limit || c.until != 0 && c.until <= now {
-			old = append(old, c)
-			s.unlink(c)
+	for _, list := range s.lists {
+		for c := list.oldest; c != nil; {
+			next := c.newer
+			if c.until == 0 && c.since <= limit || c.until != 0 && c.until <= now {
+				old = append(old, c)
+				s.unlink(c)
+			}
+			c = next
 		}
-		c = next
 	}
 	return old
 }

@@ -35,6 +35,7 @@ type conn struct {
 	got        int
 	failed     error
 	idleBuffer []byte // used if wait is nil
+	streak     streak
 
 	closing bool // the connection closes after the response
 	broken  bool // close with a TCP reset
@@ -70,7 +71,7 @@ func (s *Server) acquireConn(owner *session, nc net.Conn) *conn {
 		c.common.Secure, c.common.Subject = c.socket != nil, proxy.SubjectOf(nc)
 	}
 	if c.wait != nil {
-		c.Sleeper = c.tcp
+		c.Sleeps.Store(true)
 	} else {
 		c.idleBuffer = make([]byte, idleBufferSize)
 	}
@@ -116,11 +117,28 @@ func (c *conn) serve() (sleeps bool) {
 }
 
 func (c *conn) run() {
-	for c.waitForRequest() && c.handleRequests() {
+	for open := true; open; {
+		if c.loopDue() {
+			open = c.serveOnLoop()
+		} else {
+			open = c.serveNext()
+		}
 	}
 	if c.x != nil {
 		c.finish()
 	}
+}
+
+// serveNext waits for requests and serves them. It returns false if the connection must close or go to sleep.
+func (c *conn) serveNext() bool {
+	if c.waitForRequest() {
+		return c.handleRequests()
+	}
+	if c.asleep && c.tcp == nil { // a TLS connection only ends its task
+		c.Timer.Set(deadline.PhaseIdle, c.idleDeadline)
+		return true
+	}
+	return false
 }
 
 // end closes the connection, unless a tunnel owns it.
@@ -157,7 +175,7 @@ func (c *conn) waitForRequest() bool {
 // Many clients never send a second request, and in a burst each such connection would otherwise hold a goroutine
 // stack.
 func (c *conn) sleepEarly() bool {
-	if c.wait == nil || c.Requests() != 1 || c.served {
+	if waitable(c.tcp) == nil || c.Requests() != 1 || c.served {
 		return false
 	}
 	c.asleep = c.Timer.Change(deadline.PhaseIdle, deadline.PhaseNone, 0)
@@ -211,6 +229,9 @@ func (c *conn) waitForBytes() bool {
 	}
 	c.acquireExchange()
 	c.in.filled = copy(c.in.buf, c.idleBuffer[:n])
+	if n == initialBufferSize {
+		c.readQueued()
+	}
 	return true
 }
 
@@ -257,6 +278,7 @@ func (c *conn) handleRequest(n int) bool {
 	c.Begin()
 	c.closing = true // cleared by a response that keeps the connection alive
 	f := c.x.Handle()
+	c.streak.count(c.x.SuitsLoop())
 	if c.tunneled || c.closing || f != nil && f.Status == 0 {
 		c.unread = c.in.next < c.in.filled || !c.bodyConsumed()
 		return false
@@ -304,6 +326,7 @@ func (c *conn) readHead() (int, bool) {
 
 // reject handles input that is not a valid request head.
 func (c *conn) reject(err error) {
+	c.Task.Leave()
 	var reason http1.Reason
 	errors.As(err, &reason)
 	first := c.Requests() == 0 && !c.served // later, the preface could be part of a request body

@@ -20,6 +20,7 @@ func (c *conn) splice(a *proxy.Response, how delivery) (moved bool, f *proxy.Fai
 		return false, nil
 	}
 	defer m.Stop()
+	c.Task.Leave()
 	for body.Left() != 0 {
 		more, f := c.spliceMore(m, a.Body)
 		if f != nil || !more {

@@ -460,14 +460,19 @@ func TestConcurrentSplicesDoNotMix(t *testing.T) {
 	testenv.Eventually(t, "the descriptors are closed", func() bool { return descriptors(t) <= before+2*12 })
 }
 
-// descriptors returns the number of open file descriptors of the process.
-func descriptors(t testing.TB) int {
+// descriptors returns the number of open file descriptors of the process, except those of pollers and event loops.
+func descriptors(t testing.TB) (n int) {
 	t.Helper()
 	list, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return len(list)
+	for _, entry := range list {
+		if target, _ := os.Readlink("/proc/self/fd/" + entry.Name()); !strings.HasPrefix(target, "anon_inode:") {
+			n++
+		}
+	}
+	return n
 }
 
 // BenchmarkLargeResponse compares splice with copying. A backend connection that is not known to be TCP is copied.

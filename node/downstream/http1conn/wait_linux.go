@@ -48,6 +48,13 @@ func (c *conn) readRest(fd uintptr) int {
 	return initialBufferSize + n
 }
 
+// readQueued is like readRest, for a connection on an event loop.
+func (c *conn) readQueued() {
+	if c.tcp != nil {
+		c.Socket.Control(func(fd uintptr) { c.in.filled = c.readRest(fd) }) // if closed, the next read reports it
+	}
+}
+
 // readOnce reads into the buffer. more reports whether the caller must leave the poller callback.
 func (c *conn) readOnce(fd uintptr) (n int, more bool, errno syscall.Errno) {
 	if c.polling {
@@ -63,7 +70,7 @@ func (c *conn) readOnce(fd uintptr) (n int, more bool, errno syscall.Errno) {
 // connection meanwhile, so this fast path applies only if the buffer holds exactly one complete request.
 func (c *conn) serveInWait() (keepWaiting bool) {
 	n, whole := c.parseWhole()
-	if !whole {
+	if !whole || c.loopDue() {
 		return false // served after the wait returns
 	}
 	c.in.filled = c.got

@@ -10,3 +10,5 @@ func waitable(*socket.Conn) *socket.Conn { return nil }
 func (c *conn) takeReady(uintptr) bool { return true }
 
 func (c *conn) waitReady() error { return nil }
+
+func (c *conn) readQueued() {}

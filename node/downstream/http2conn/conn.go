@@ -42,6 +42,7 @@ func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func(
 		c.socket.Counters, _ = tcp.SyscallConn() // fails only if the connection is closed
 	}
 	c.Server = http2.NewServer(&c.socket, &h.memory, &h.workers, idle)
+	c.Loops = h.Proxy.Loops
 	c.Owner = h.Proxy.Memory().Owner("", client)
 	c.since.Store(h.Now())
 	return c

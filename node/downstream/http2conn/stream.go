@@ -56,7 +56,9 @@ func (c *conn) serveStream(client *http2.Stream) {
 	s := h.streams.Get().(*stream)
 	defer s.end()
 	s.conn, s.client, s.request = c, client, request{first: -1, held: s.held[:0]}
-	s.Watch = deadline.Watch{ClientConn: s, Stream: client, Counters: c.socket.Counters, Carrier: &c.socket.carrier}
+	s.Watch = deadline.Watch{
+		ClientConn: s, Stream: client, Counters: c.socket.Counters, Carrier: &c.socket.carrier, Task: client.Task(),
+	}
 	client.Track(&s.Moved)
 	number := h.Numbers.Add(1)
 	h.Watch(&s.Watch, number)
@@ -77,6 +79,7 @@ func (c *conn) serveStream(client *http2.Stream) {
 func (s *stream) end() {
 	cause := recover()
 	if cause != nil {
+		s.Task.Leave()
 		s.x.Logger.Error("panic while serving a request", "client", s.conn.common.Peer,
 			"panic", cause, "stack", string(debug.Stack()))
 	}

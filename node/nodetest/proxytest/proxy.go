@@ -2,6 +2,7 @@ package proxytest
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -35,7 +36,9 @@ import (
 	"github.com/pyserve/pyserve/node/source/files"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/batch"
 	"github.com/pyserve/pyserve/node/wire/batch/batchtest"
+	"github.com/pyserve/pyserve/node/wire/loop/looptest"
 	"github.com/pyserve/pyserve/node/wire/socket"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -115,14 +118,15 @@ func (p *Proxy) RoundTrip(t testing.TB, raw string) string {
 }
 
 type Settings struct {
-	Trusted []string
-	TLS     *tls.Config
-	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	Client  netip.Addr // client address as reported by a front proxy
-	Stale   func() bool
-	Asleep  func(*socket.Conn) // called before each wake; may be nil
-	Options proxy.Options      // StartWith sets Tunnels and Meter
-	Unknown bool               // the backends' HTTP version is unknown; otherwise it is HTTP/1.1
+	Trusted    []string
+	TLS        *tls.Config
+	Dial       func(ctx context.Context, network, address string) (net.Conn, error)
+	Client     netip.Addr // client address as reported by a front proxy
+	Stale      func() bool
+	Asleep     func(*socket.Conn) // called before each wake; may be nil
+	Options    proxy.Options      // StartWith sets Tunnels and Meter
+	Unknown    bool               // the backends' HTTP version is unknown; otherwise it is HTTP/1.1
+	EventLoops batch.Mode         // the default is looptest.Mode
 }
 
 func Start(t testing.TB, sites ...Site) *Proxy {
@@ -143,6 +147,9 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 	}
 	o := s.Options
 	o.Tunnels, o.Meter = p.Tunnels, metrics
+	if o.Loops == nil {
+		o.Loops = looptest.New(t, cmp.Or(s.EventLoops, looptest.Mode()))
+	}
 	if o.Memory == nil {
 		o.Memory = budget.New(4<<30, budget.DefaultCap)
 	}
@@ -153,7 +160,11 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 		t.Fatal(err)
 	}
 	p.Server = connserver.New(p.Proxy, p)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	port, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := socket.NewListener(port)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -172,19 +183,18 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 			return used.Total() == 0
 		})
 	})
-	p.Address = l.Addr().String()
+	p.Address = port.Addr().String()
 	return p
 }
 
 // accept accepts and serves connections on l, as package listener does in production.
-func (p *Proxy) accept(l net.Listener, s Settings, serving *sync.WaitGroup) {
+func (p *Proxy) accept(l *socket.Listener, s Settings, serving *sync.WaitGroup) {
 	for {
-		nc, err := l.Accept()
+		tcp, err := l.Accept()
 		if err != nil {
 			return
 		}
 		serving.Go(func() {
-			tcp := socket.New(nc.(*net.TCPConn))
 			tcp.UseBatcher(batchtest.Batcher())
 			if s.TLS == nil {
 				p.serve(tcp, s)
@@ -192,7 +202,7 @@ func (p *Proxy) accept(l net.Listener, s Settings, serving *sync.WaitGroup) {
 			}
 			secured := tls.Server(tcp, s.TLS)
 			if err := secured.Handshake(); err != nil {
-				nc.Close()
+				tcp.Close()
 				return
 			}
 			if secured.ConnectionState().NegotiatedProtocol == "h2" {

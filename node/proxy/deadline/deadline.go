@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/upstream"
-	"github.com/pyserve/pyserve/node/wire/socket"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // Phase identifies the event that a connection is waiting for. It determines which I/O an interruption must
@@ -115,11 +115,12 @@ type Watch struct {
 	ClientConn  Interruptible
 	Socket      syscall.RawConn // client socket to poll for a disconnect, or nil
 	Counters    syscall.RawConn // TCP socket that carries the client's bodies, or nil
-	Sleeper     *socket.Conn    // non-nil if the connection can idle without a goroutine
 	Stream      Cancelable      // non-nil for an HTTP/2 stream
 	Carrier     *Carrier        // non-nil for an HTTP/2 stream
 	Multiplexed bool            // an HTTP/2 connection, whose streams have their own watches
 
+	Task               *loop.Task  // non-nil while the connection is served by a task; not used by the sweeper
+	Sleeps             atomic.Bool // an idle connection can release a goroutine
 	Timer, UploadTimer Timer
 	RequestEnd         atomic.Int64 // deadline of the whole request, or Never
 	BackendConn        atomic.Pointer[upstream.Conn]

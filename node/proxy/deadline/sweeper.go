@@ -294,7 +294,7 @@ func (s *Sweeper) park(shard *shard, w *Watch) {
 // sleep signals an idle connection's goroutine to exit, unless a request arrives concurrently.
 func (s *Sweeper) sleep(shard *shard, w *Watch) {
 	due := w.Timer.due.Load()
-	if w.Sleeper == nil || Phase(due&phaseMask) != PhaseIdle {
+	if !w.Sleeps.Load() || Phase(due&phaseMask) != PhaseIdle {
 		return
 	}
 	w.expire(&w.Timer, due, CauseSleep)

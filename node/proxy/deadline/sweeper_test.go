@@ -8,7 +8,6 @@ import (
 
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/upstream"
-	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // unhurried is a connection whose deadlines wake no goroutine.
@@ -22,7 +21,8 @@ func watched(n int) (*Sweeper, *shard) {
 	s := new(Sweeper)
 	s.Start()
 	for range n {
-		w := &Watch{ClientConn: unhurried{}, Sleeper: new(socket.Conn)}
+		w := &Watch{ClientConn: unhurried{}}
+		w.Sleeps.Store(true)
 		s.Watch(w, 0)
 		w.Begin()
 		w.Timer.Set(PhaseIdle, Never)

@@ -15,6 +15,12 @@ const baseBudget = 8 << 20
 // first KiB of a path can always be matched against every regex.
 const regexBudget = 1 << 10
 
+// slowBytes is the number of compared bytes, about half a millisecond's worth, after which a lookup counts as slow.
+const slowBytes = 8 << 10
+
+// A SlowRequest is a Request that is notified before its lookup becomes slow.
+type SlowRequest interface{ Slow() }
+
 // ErrTooLong is returned by Lookup if a request exceeds the comparison budget.
 var ErrTooLong = errors.New("request too large to match against all regexes and conditions")
 
@@ -23,6 +29,7 @@ type lookup struct {
 	request Request
 	onMiss  missFunc // may be nil
 	budget  int      // in bytes; once negative, nothing matches and the result is invalid
+	spent   int
 
 	// name and value cache the most recently combined value of a repeated header.
 	name  string
@@ -32,6 +39,11 @@ type lookup struct {
 // spend deducts n bytes from the budget and reports whether the budget was sufficient.
 func (l *lookup) spend(n int) bool {
 	if l.budget >= 0 {
+		if l.spent += n; l.spent > slowBytes && l.spent-n <= slowBytes {
+			if r, ok := l.request.(SlowRequest); ok {
+				r.Slow()
+			}
+		}
 		l.budget -= n
 	}
 	return l.budget >= 0

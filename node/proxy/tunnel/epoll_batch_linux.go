@@ -9,11 +9,11 @@ type writeBatch struct {
 	n       int
 	used    int // bytes at the start of the reactor's buffer that hold the messages
 	entries [batch.MaxWrites]batchedWrite
-	writes  [batch.MaxWrites]*batch.Write
+	writes  [batch.MaxWrites]*batch.Transfer
 }
 
 type batchedWrite struct {
-	batch.Write
+	batch.Transfer
 	tunnel    *epollTunnel
 	direction direction
 }
@@ -25,8 +25,8 @@ func (w *writeBatch) add(e *epollTunnel, d direction, b []byte) bool {
 		return false
 	}
 	entry := &w.entries[w.n]
-	*entry = batchedWrite{batch.Write{FD: int(e.halves[d.opposite()].fd), Data: b}, e, d}
-	w.writes[w.n], e.batched = &entry.Write, true
+	*entry = batchedWrite{batch.Transfer{FD: int(e.halves[d.opposite()].fd), Data: b}, e, d}
+	w.writes[w.n], e.batched = &entry.Transfer, true
 	w.n++
 	w.used += len(b)
 	return true

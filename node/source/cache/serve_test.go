@@ -19,6 +19,7 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/source/cache"
+	"github.com/pyserve/pyserve/node/wire/batch"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -453,7 +454,7 @@ func TestHitAllocatesNothing(t *testing.T) {
 	f := start(t, func(w http.ResponseWriter, _ *http.Request, _ int32) {
 		addLines(w.Header(), []string{fresh, "Vary: Accept-Language", `ETag: "a"`})
 		io.WriteString(w, "the end")
-	}, nil)
+	}, func(_ *Site, s *Settings) { s.EventLoops = batch.Auto }) // leaving a loop allocates
 	conn := dial(t, f.Address)
 	request := []byte("GET /a/long/path/that/does/not/fit/into/a/stack/buffer?a=b HTTP/1.1\r\nHost: example.com\r\n" +
 		"Accept-Language: en\r\nCookie: a=b\r\nIf-None-Match: \"b\"\r\n\r\n")

@@ -1,4 +1,5 @@
-// Package batch combines the socket writes of concurrent goroutines into one system call.
+// Package batch combines the socket writes of concurrent goroutines into one system call. It also submits the reads and
+// writes that an event loop has collected.
 //
 // A write usually wakes another process, and the kernel may switch to that process when the call returns. One call
 // for many writes saves those context switches and keeps the network stack in the CPU's caches.
@@ -27,6 +28,8 @@ const (
 	// average.
 	minWrites = 2
 	maxGap    = 100 * time.Microsecond
+	// The process is busy while the recent batches of a processor have at least busyWrites writes on average.
+	busyWrites = 3
 )
 
 // Batcher batches writes to non-blocking sockets. It is safe for concurrent use. A nil Batcher batches nothing.
@@ -36,20 +39,26 @@ type Batcher struct {
 	pending sync.Pool // of *Pending
 	kernel  kernel
 
+	busy            atomic.Bool
 	batches, writes atomic.Uint64
 }
 
-// Write holds the arguments and the result of a write(2) call on a socket.
-type Write struct {
+// Transfer holds the arguments and the result of a read or write on a socket.
+type Transfer struct {
 	FD    int
 	Data  []byte // not empty
 	N     int
 	Errno syscall.Errno
 }
 
+// opcode is the direction of a Transfer, as in linux/aio_abi.h.
+type opcode uint16
+
+const opRead, opWrite opcode = 0, 1
+
 // Pending is a write that was accepted by [Batcher.Start].
 type Pending struct {
-	Write
+	Transfer
 	short func()
 	state atomic.Uint32
 	done  chan struct{} // signaled if the state was awaited; capacity 1
@@ -89,7 +98,9 @@ func (b *Batcher) Start(fd uintptr, data []byte, short func()) *Pending {
 	if g != nil {
 		paidOff := b.always || g.n >= minWrites && time.Since(g.began) <= time.Duration(g.n)*maxGap
 		b.flush(g)
-		q.recycle(g, paidOff)
+		if busy := q.recycle(g, paidOff); busy != b.busy.Load() {
+			b.busy.Store(busy)
+		}
 	}
 	return p
 }
@@ -106,18 +117,35 @@ func (b *Batcher) Wait(p *Pending) (int, syscall.Errno) {
 }
 
 // Submit performs up to MaxWrites writes now, in order.
-func (b *Batcher) Submit(writes []*Write) {
+func (b *Batcher) Submit(writes []*Transfer) {
 	done := 0
-	if b != nil && (len(writes) > 1 || b.always) {
-		if done = b.kernel.submit(writes); done > 0 {
+	if b != nil && (len(writes) > 1 || b.always && len(writes) == 1) {
+		if done = b.kernel.submit(opWrite, writes); done > 0 {
 			b.batches.Add(1)
 			b.writes.Add(uint64(done))
 		}
 	}
 	for _, w := range writes[done:] {
-		w.N, w.Errno = writeOne(w.FD, w.Data)
+		w.N, w.Errno = transferOne(opWrite, w)
 	}
 }
+
+// SubmitReads performs up to MaxWrites reads now.
+func (b *Batcher) SubmitReads(reads []*Transfer) {
+	done := 0
+	if b != nil && len(reads) > 1 {
+		done = b.kernel.submit(opRead, reads)
+	}
+	for _, r := range reads[done:] {
+		r.N, r.Errno = transferOne(opRead, r)
+	}
+}
+
+// Busy reports whether recent calls of Start have formed large batches.
+func (b *Batcher) Busy() bool { return b.Usable() && b.busy.Load() }
+
+// Usable reports whether b is non-nil, and has neither failed nor been closed.
+func (b *Batcher) Usable() bool { return b != nil && b.kernel.usable() }
 
 // Totals returns the number of batches submitted so far and the number of writes in them.
 func (b *Batcher) Totals() (batches, writes uint64) {

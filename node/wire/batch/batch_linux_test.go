@@ -42,7 +42,7 @@ func write(b *Batcher, fd int, data []byte) (n int, errno syscall.Errno, batched
 		n, errno = b.Wait(p)
 		return n, errno, true
 	}
-	n, errno = writeOne(fd, data)
+	n, errno = transferOne(opWrite, &Transfer{FD: fd, Data: data})
 	return n, errno, false
 }
 
@@ -88,7 +88,7 @@ func TestEachWriteHasItsOwnResult(t *testing.T) {
 			brokenPeer.Close()
 			full, _ := pair(t)
 			large := make([]byte, 8<<20)
-			writes := []*Write{
+			writes := []*Transfer{
 				{FD: first, Data: []byte("first")}, {FD: broken, Data: []byte("x")}, {FD: full, Data: large},
 				{FD: full, Data: large}, {FD: 1 << 30, Data: []byte("x")}, {FD: last, Data: []byte("last")},
 			}

@@ -42,8 +42,6 @@ type iocb struct {
 	_           [3]uint64 // offset, flags and reserved fields
 }
 
-const iocbCmdPwrite = 1
-
 // ioEvent is struct io_event of linux/aio_abi.h.
 type ioEvent struct {
 	data, _   uint64
@@ -69,22 +67,24 @@ func (k *kernel) init(logger *slog.Logger) bool {
 
 func (k *kernel) usable() bool { return !k.stopped.Load() }
 
-// submit submits writes in order and returns the number performed. It stops early if the kernel rejects a
+// submit submits transfers in order and returns the number performed. It stops early if the kernel rejects a
 // request, and returns 0 if no AIO context is available.
-func (k *kernel) submit(writes []*Write) (n int) {
+func (k *kernel) submit(op opcode, transfers []*Transfer) (n int) {
 	c := k.acquire()
 	if c == nil {
 		return 0
 	}
 	defer k.release(c)
-	for i, w := range writes {
+	for i, w := range transfers {
 		c.requests[i] = iocb{
-			data: uint64(i), opcode: iocbCmdPwrite, fd: uint32(w.FD),
+			data: uint64(i), opcode: uint16(op), fd: uint32(w.FD),
 			buf: uint64(uintptr(unsafe.Pointer(&w.Data[0]))), length: uint64(len(w.Data)),
 		}
 	}
 	announceWrites()
-	accepted, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT, c.id, uintptr(len(writes)), uintptr(unsafe.Pointer(&c.pointers)))
+	defer announceReads(op, transfers[0].FD)
+	accepted, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT,
+		c.id, uintptr(len(transfers)), uintptr(unsafe.Pointer(&c.pointers)))
 	if errno != 0 {
 		if errno == unix.EPERM || errno == unix.ENOSYS {
 			k.fail("io_submit: " + errno.Error())
@@ -98,13 +98,13 @@ func (k *kernel) submit(writes []*Write) (n int) {
 		}
 		if errno != 0 { // the results are unknown, so the connections must fail
 			k.fail("io_getevents: " + errno.Error())
-			for _, w := range writes[:accepted] {
+			for _, w := range transfers[:accepted] {
 				w.N, w.Errno = 0, errno
 			}
 			break
 		}
 		for _, e := range c.events[:got] {
-			w := writes[e.data]
+			w := transfers[e.data]
 			w.N, w.Errno = int(max(e.result, 0)), syscall.Errno(max(-e.result, 0))
 		}
 		left -= got
@@ -170,13 +170,18 @@ func (k *kernel) close() {
 	destroying.Wait()
 }
 
-// writeOne performs a single write with a raw system call, which does not notify the Go scheduler. Package
+// transferOne performs a single transfer with a raw system call, which does not notify the Go scheduler. Package
 // socket does the same.
-func writeOne(fd int, data []byte) (int, syscall.Errno) {
+func transferOne(op opcode, t *Transfer) (int, syscall.Errno) {
 	announceWrites()
+	defer announceReads(op, t.FD)
+	trap, flags := uintptr(unix.SYS_SENDTO), uintptr(unix.MSG_NOSIGNAL)
+	if op == opRead {
+		trap, flags = unix.SYS_RECVFROM, 0
+	}
 	for {
-		n, _, errno := syscall.RawSyscall6(unix.SYS_SENDTO,
-			uintptr(fd), uintptr(unsafe.Pointer(&data[0])), uintptr(len(data)), unix.MSG_NOSIGNAL, 0, 0)
+		n, _, errno := syscall.RawSyscall6(trap,
+			uintptr(t.FD), uintptr(unsafe.Pointer(&t.Data[0])), uintptr(len(t.Data)), flags, 0, 0)
 		switch errno {
 		case 0:
 			return int(n), 0

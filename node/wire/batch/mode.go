@@ -6,12 +6,12 @@ import (
 	"log/slog"
 )
 
-// Mode determines when writes are batched.
+// Mode determines when writes are batched, or when connections use event loops.
 type Mode string
 
 const (
 	Auto   Mode = "auto"   // under load; also the meaning of the zero value
-	Always Mode = "always" // even single writes, for testing
+	Always Mode = "always" // even without load, for testing
 	Off    Mode = "off"
 )
 

@@ -3,3 +3,5 @@
 package batch
 
 func announceWrites() {}
+
+func announceReads(opcode, int) {}

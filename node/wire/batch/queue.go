@@ -18,7 +18,8 @@ type queue struct {
 	mu     sync.Mutex
 	batch  *group // nil if empty
 	spare  *group
-	misses int // recent batches that did not pay off
+	size   float32 // moving average of the number of writes in a batch, counting misses as 0
+	misses int     // recent batches that did not pay off
 }
 
 // group holds the writes of one batch. The first write belongs to the leader.
@@ -26,7 +27,7 @@ type group struct {
 	n       int
 	began   time.Time
 	pending [MaxWrites]*Pending
-	writes  [MaxWrites]*Write
+	writes  [MaxWrites]*Transfer
 }
 
 // add adds p to the current batch. If that fills the batch, add removes it from the queue and returns it as
@@ -41,7 +42,7 @@ func (q *queue) add(p *Pending) (full *group, first bool) {
 		}
 		q.batch, g.began = g, time.Now()
 	}
-	g.pending[g.n], g.writes[g.n] = p, &p.Write
+	g.pending[g.n], g.writes[g.n] = p, &p.Transfer
 	if g.n++; g.n == MaxWrites {
 		q.batch = nil
 		return g, false
@@ -62,17 +63,22 @@ func (q *queue) takeIfLedBy(leader *Pending) *group {
 }
 
 // recycle keeps a submitted group for reuse. paidOff reports whether batching was worthwhile. Once the miss
-// count exceeds freeMisses, each further miss doubles the number of writes that bypass the queue.
-func (q *queue) recycle(g *group, paidOff bool) {
+// count exceeds freeMisses, each further miss doubles the number of writes that bypass the queue. recycle reports
+// whether the recent batches were large.
+func (q *queue) recycle(g *group, paidOff bool) (busy bool) {
+	const weight = 1.0 / 8
+	n := g.n
 	g.n = 0
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.spare = g; paidOff {
+	if q.spare, q.size = g, q.size*(1-weight); paidOff {
+		q.size += weight * float32(min(n, 2*busyWrites)) // a single burst is not load
 		q.misses /= 2
-		return
+		return q.size >= busyWrites
 	}
 	q.misses = min(q.misses+1, maxMisses)
 	if q.misses > freeMisses {
 		q.skip.Store(1 << (q.misses - freeMisses))
 	}
+	return false
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 const (
@@ -41,6 +42,9 @@ type Server struct {
 	endpoint
 	// Owner is charged for queued frames. Set it before Serve.
 	Owner budget.Owner
+	// Loops, if set before Serve, runs the handlers under load; see Stream.Task.
+	Loops *loop.Set
+	gate  loop.Gate
 
 	pool     *sync.Pool
 	handle   func(*Stream)
@@ -262,10 +266,16 @@ func (c *Server) startRequests() {
 		if s.Err() != nil {
 			c.closeStream(s)
 		} else {
-			c.workers.Go(s.run)
+			c.startHandler(s)
 		}
 	}
 	c.starting = c.starting[:0]
+}
+
+func (c *Server) startHandler(s *Stream) {
+	if !c.Loops.Go(&c.gate, s.runTask) {
+		c.workers.Go(s.run)
+	}
 }
 
 // isBusy reports whether new requests must wait, either because too many handlers are running, which can happen
@@ -281,7 +291,7 @@ func (c *Server) runWaiting() {
 			c.release(next)
 		} else {
 			c.activate(next)
-			c.workers.Go(next.run)
+			c.startHandler(next)
 		}
 	}
 }
@@ -289,7 +299,12 @@ func (c *Server) runWaiting() {
 // activate counts a stream as active and prepares it for its handler goroutine.
 func (c *Server) activate(s *Stream) {
 	if s.run == nil {
-		s.run = func() { s.conn.server.handle(s) } // created once to avoid an allocation per request
+		// Created once to avoid allocations per request.
+		s.run = func() { s.conn.server.handle(s) }
+		s.runTask = func(t *loop.Task) {
+			s.task = t
+			s.run()
+		}
 	}
 	c.running.Add(1)
 	if c.active++; c.active == 1 && c.leaving {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // The methods below are for server streams.
@@ -12,6 +13,9 @@ import (
 // Request returns the unvalidated request headers and whether the request has no body. The headers are valid
 // until the stream is closed.
 func (s *Stream) Request() (head *Fields, bodiless bool) { return s.read, s.bodiless }
+
+// Task returns the task that runs the stream's handler, or nil. It leaves its event loop if it has to wait for the client.
+func (s *Stream) Task() *loop.Task { return s.task }
 
 // Reject resets the stream of a malformed request (RFC 9113 section 8.1.1).
 func (s *Stream) Reject() {

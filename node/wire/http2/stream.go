@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/budget"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // Stream is an HTTP/2 stream. One goroutine may send while another receives.
@@ -38,11 +39,13 @@ type Stream struct {
 	receiveBy, sendBy time.Time
 
 	// Server streams only.
-	bodiless bool          // the request has no body
-	run      func()        // calls the handler
-	urgency  uint8         // response urgency; lower is sent first
-	responds bool          // response headers were sent
-	gone     chan struct{} // created lazily by Done
+	bodiless bool             // the request has no body
+	run      func()           // calls the handler
+	runTask  func(*loop.Task) // likewise, in a task
+	task     *loop.Task       // runs the handler; may be nil
+	urgency  uint8            // response urgency; lower is sent first
+	responds bool             // response headers were sent
+	gone     chan struct{}    // created lazily by Done
 }
 
 func newStream() *Stream {
@@ -57,7 +60,8 @@ func (s *Stream) renew(c *endpoint) {
 	}
 	*s = Stream{
 		conn: c, readable: s.readable, writable: s.writable, heads: s.heads[:0], spare: s.spare, data: s.data[:0],
-		run: s.run, sendWindow: c.initialWindow, window: receiveWindow{size: c.firstWindow, open: c.firstWindow}, left: -1,
+		run: s.run, runTask: s.runTask,
+		sendWindow: c.initialWindow, window: receiveWindow{size: c.firstWindow, open: c.firstWindow}, left: -1,
 	}
 }
 
@@ -327,6 +331,7 @@ func (s *Stream) awaitReadable() error {
 func (s *Stream) wait(signal chan struct{}, deadline time.Time) {
 	s.conn.mu.Unlock()
 	defer s.conn.mu.Lock()
+	s.task.Leave()
 	if deadline.IsZero() {
 		<-signal
 		return

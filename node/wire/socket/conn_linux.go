@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pyserve/pyserve/node/wire/batch"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // Conn is a TCP connection. Read and Write behave as in [net.TCPConn], except that errors caused by a deadline
@@ -135,6 +136,11 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if c.paused {
 		return 0, errPaused{}
 	}
+	if c.task().OnLoop() {
+		if r := c.do(loop.Op{In: b}); r.Done {
+			return c.readResult(r.Read, r.Errno, nil)
+		}
+	}
 	o := &c.reads
 	o.buf, o.least = b, 0
 	err := c.ReadFunc(o.callback)
@@ -179,8 +185,18 @@ func (c *Conn) write(b []byte, more bool) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
+	wrote := 0
+	if !more && c.task().OnLoop() {
+		r := c.do(loop.Op{Out: b})
+		if wrote = r.Wrote; wrote == len(b) {
+			return wrote, nil
+		}
+		if r.Errno != 0 && r.Errno != syscall.EAGAIN {
+			return wrote, c.opError("write", r.Errno)
+		}
+	}
 	o := &c.writes
-	o.buf, o.n, o.more = b, 0, more
+	o.buf, o.n, o.more = b, wrote, more
 	err := c.writeFunc(o.callback)
 	o.buf = nil
 	if err != nil {

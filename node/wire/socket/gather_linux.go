@@ -10,6 +10,9 @@ import (
 // ReadAtLeast is like [io.ReadAtLeast], but the goroutine is woken once for all the bytes instead of once per
 // packet.
 func (c *Conn) ReadAtLeast(b []byte, least int) (int, error) {
+	if c.task().OnLoop() {
+		return io.ReadAtLeast(c, b, least)
+	}
 	o := &c.reads
 	o.buf, o.n, o.least = b, 0, least
 	err := c.ReadFunc(o.callback)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // lazySocket is a socket that is registered with Go's poller only when it first blocks. A short-lived
@@ -21,11 +23,16 @@ type lazySocket struct {
 	ip     [16]byte // backs remote.IP
 
 	polled atomic.Pointer[polledSocket] // nil until registered
+	// A socket that is not registered with Go's poller can be registered with a loop instead. looped is written under mu.
+	looped atomic.Pointer[loop.Socket]
+	task   atomic.Pointer[loop.Task] // see Conn.Bind
 
 	// mu guards the fields below and all use of fd.
-	mu        sync.Mutex
-	fd        int           // -1 once closed or registered
-	deadlines *[2]time.Time // by direction, until registration; nil if none was set, as on most client connections
+	mu          sync.Mutex
+	fd          int           // -1 once closed or registered
+	deadlines   *[2]time.Time // by direction, until registration; nil if none was set, as on most client connections
+	hasDeadline [2]bool       // by direction
+	closed      bool
 }
 
 type direction int
@@ -79,6 +86,7 @@ func (s *lazySocket) register() (*polledSocket, error) {
 	if p := s.polled.Load(); p != nil {
 		return p, nil
 	}
+	s.task.Load().Leave()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.polled.Load(); p != nil {
@@ -87,6 +95,7 @@ func (s *lazySocket) register() (*polledSocket, error) {
 	if s.fd < 0 {
 		return nil, net.ErrClosed
 	}
+	s.leaveLoop()
 	p := &polledSocket{file: os.NewFile(uintptr(s.fd), "connection")}
 	p.raw, _ = p.file.SyscallConn() // fails only for nil
 	s.fd = -1
@@ -121,11 +130,15 @@ func (s *lazySocket) Control(f func(fd uintptr)) error {
 		f(uintptr(s.fd))
 		return nil
 	}
+	p, closed := s.polled.Load(), s.closed
 	s.mu.Unlock()
-	if p := s.polled.Load(); p != nil {
-		return closedError(p.raw.Control(f))
+	switch {
+	case closed:
+		return net.ErrClosed
+	case p.raw.Control(f) != nil: // the socket has just been closed or moved to a loop
+		return s.Control(f)
 	}
-	return net.ErrClosed
+	return nil
 }
 
 // closedError converts package os's closed-file error to net.ErrClosed.
@@ -142,7 +155,8 @@ func (s *lazySocket) SyscallConn() (syscall.RawConn, error) { return s, nil }
 func (s *lazySocket) Close() error {
 	s.mu.Lock()
 	p, fd := s.polled.Load(), s.fd
-	s.fd = -1
+	s.fd, s.closed = -1, true
+	s.leaveLoop()
 	s.mu.Unlock()
 	switch {
 	case p != nil: // do not hold mu, since Close waits for Read and Write callbacks
@@ -168,6 +182,7 @@ func (s *lazySocket) SetDeadline(t time.Time) error {
 func (s *lazySocket) setDeadline(d direction, t time.Time, registered func(*os.File, time.Time) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.noteDeadline(d, t)
 	if p := s.polled.Load(); p != nil {
 		return closedError(registered(p.file, t))
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/wire/batch"
+	"github.com/pyserve/pyserve/node/wire/loop"
 )
 
 // roundTrip holds the arguments and results of RoundTrip. Only backend connections allocate one.
@@ -30,19 +31,24 @@ func (c *Conn) CanRoundTrip() bool { return true }
 // system call over a separate liveness check, write and read.
 //
 // If the peer has already sent data or closed the connection, RoundTrip writes nothing and returns usable ==
-// false. The caller must then close the connection, because that data has been discarded.
+// false. The caller must then close the connection, because that data may have been discarded.
 //
 // If wrote is less than len(request) without an error, the send buffer is full and nothing was read. The
 // caller continues with Write and Read. If wrote is 0 with an error, the peer received nothing. After any
 // incomplete write, the read deadline may have been cleared.
 func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, err error) {
+	if c.task().OnLoop() {
+		if r := c.do(loop.Op{Out: request, In: response, IfIdle: true}); r.Done || r.Wrote > 0 {
+			return c.finishOnLoop(r, len(request), response)
+		}
+	}
+	if c.early != nil { // its Control would otherwise hold a lock
+		if _, err := c.early.register(); err != nil {
+			return true, 0, 0, c.waitError("raw-read", err)
+		}
+	}
 	r := c.trip
 	if r == nil {
-		if c.early != nil { // its Control would otherwise hold a lock
-			if _, err := c.early.register(); err != nil {
-				return true, 0, 0, c.waitError("raw-read", err)
-			}
-		}
 		r = &roundTrip{conn: c}
 		r.run, r.callback, r.interrupt = r.wait, r.onReadable, r.interruptWait
 		c.trip = r
@@ -65,6 +71,21 @@ func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, e
 		return true, r.sent, 0, c.opError("write", r.errno)
 	}
 	return true, r.sent, 0, nil
+}
+
+// finishOnLoop returns the result of a RoundTrip that began on a loop. size is the length of the request.
+func (c *Conn) finishOnLoop(r loop.Result, size int, response []byte) (usable bool, wrote, n int, err error) {
+	switch {
+	case r.NotIdle:
+		return false, 0, 0, nil
+	case !r.Done:
+		n, err = c.Read(response)
+	case r.Wrote == size:
+		n, err = c.readResult(r.Read, r.Errno, nil)
+	case r.Errno != 0 && r.Errno != syscall.EAGAIN:
+		err = c.opError("write", r.Errno)
+	}
+	return true, r.Wrote, n, err
 }
 
 func (r *roundTrip) wait(uintptr) {

@@ -1,0 +1,38 @@
+package proxy
+
+import "github.com/pyserve/pyserve/node/wire/http1"
+
+// The sizes in bytes of the largest request or response body and the longest path that are handled on an event loop.
+const maxLoopBody, maxLoopPath = 32 << 10, 4 << 10
+
+// needsGoroutine reports whether the request must leave its event loop as soon as it is routed.
+func (req *request) needsGoroutine() bool {
+	return req.route.filters.mayBlock || req.route.grpcWeb || req.route.buffering > 0 || req.ctx.Target.Upgrade ||
+		req.Request.ContentLength > maxLoopBody
+}
+
+// leaveLoop must be called before a request waits for anything but its sockets, computes for long, or lets another
+// goroutine use its connections; see [loop.Task].
+func (req *request) leaveLoop() {
+	req.offLoop = true
+	if req.Watch != nil { // nil in Explain
+		req.Task.Leave()
+	}
+}
+
+// offload calls f, which may block, outside the event loop.
+func (req *request) offload(f func()) {
+	req.offLoop = true
+	req.Task.Offload(f)
+}
+
+// SuitsLoop reports whether the last request ran, or could have run, entirely on an event loop.
+func (x *Exchange) SuitsLoop() bool { return !x.offLoop }
+
+// routedRequest is a [route.SlowRequest] that leaves the event loop.
+type routedRequest struct {
+	*http1.Request
+	owner *request
+}
+
+func (r *routedRequest) Slow() { r.owner.leaveLoop() }
