@@ -14,6 +14,7 @@ import (
 
 func TestEventLoopsAreUsedOnlyUnderLoad(t *testing.T) {
 	testenv.SkipIfRace(t, "it makes sync.Pool drop the queues that measure the load")
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	// With batch.Always, the load is judged by the size of batches and not by the machine's speed.
 	n := newNode(t, Options{WriteBatching: batch.Always, EventLoops: batch.Auto})
 	if n.loops == nil {
@@ -30,7 +31,7 @@ func TestEventLoopsAreUsedOnlyUnderLoad(t *testing.T) {
 	var active atomic.Int64
 	defer clients.Wait()
 	defer active.Store(0)
-	active.Store(int64(32 * runtime.GOMAXPROCS(0)))
+	active.Store(64)
 	for id := range active.Load() {
 		c := client(t, nil)
 		clients.Go(func() {

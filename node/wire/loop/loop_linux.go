@@ -21,7 +21,7 @@ type loop struct {
 	inspect func() func(func() bool)
 	epoll   int
 	spare   int // a duplicate of epoll for the next runner, which may be needed when descriptors run out; or -1
-	bell    int // an edge-triggered eventfd in epoll, which is never read
+	bell    int // an edge-triggered eventfd in epoll, which has no slot and is never read
 
 	tasks                      atomic.Int32  // started and not yet ended or left
 	residents, surplus         atomic.Int32  // those of the tasks that are from Run, and how many of them should end
@@ -38,7 +38,8 @@ type loop struct {
 
 	// mu guards the fields below. It is a leaf lock.
 	mu       sync.Mutex
-	sockets  []*Socket // by descriptor; a late event for a reused descriptor costs one needless read
+	sockets  []*Socket // by slot; a late event for a reused slot costs one needless read
+	free     []int32   // unused slots
 	jobs     []job     // not yet started
 	returned []*Task   // from Offload
 	pinged   time.Time // of the unanswered ping, or zero
@@ -58,7 +59,7 @@ func startLoop(number int, o *Options, running *sync.WaitGroup) (*loop, error) {
 		err = os.NewSyscallError("eventfd", err)
 	}
 	if err == nil {
-		err = l.control(unix.EPOLL_CTL_ADD, l.bell, unix.EPOLLIN|unix.EPOLLET)
+		err = l.control(unix.EPOLL_CTL_ADD, l.bell, unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLET, Fd: -1})
 	}
 	var r *runner
 	if err == nil {
@@ -72,8 +73,7 @@ func startLoop(number int, o *Options, running *sync.WaitGroup) (*loop, error) {
 	return l, nil
 }
 
-func (l *loop) control(op, fd int, events uint32) error {
-	event := unix.EpollEvent{Events: events, Fd: int32(fd)}
+func (l *loop) control(op, fd int, event unix.EpollEvent) error {
 	_, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_CTL,
 		uintptr(l.epoll), uintptr(op), uintptr(fd), uintptr(unsafe.Pointer(&event)), 0, 0)
 	if errno != 0 {

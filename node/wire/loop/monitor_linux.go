@@ -67,8 +67,8 @@ func (s *Set) check(l *loop) {
 	if l.checkedTurn = turn; turn != previous || turn%2 == 0 {
 		return
 	}
-	if t := l.inspected.Load(); t != nil {
-		t.stalled(func() bool { return l.turn.Load() == turn })
+	if t := l.inspected.Load(); t != nil && t.stalled.Load() != nil {
+		(*t.stalled.Load())(func() bool { return l.turn.Load() == turn })
 	}
 	r, err := l.newRunner()
 	if err != nil { // the next check tries again

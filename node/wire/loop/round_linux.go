@@ -65,7 +65,7 @@ func (l *loop) collect(events []unix.EpollEvent) (stopped, pinged bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, e := range events {
-		if int(e.Fd) < len(l.sockets) {
+		if e.Fd >= 0 {
 			l.signaled[i] = l.sockets[e.Fd]
 		}
 	}
@@ -142,10 +142,7 @@ func (l *loop) runTask(t *Task) bool {
 		return true
 	}
 	if l.inspect != nil {
-		l.inspected.Store(nil)
-		if t.stalled != nil {
-			l.inspected.Store(t)
-		}
+		l.inspected.Store(t)
 	}
 	turn := l.turn.Add(1)
 	t.resume()

@@ -13,6 +13,7 @@ import (
 type Socket struct {
 	loop *loop
 	fd   int
+	slot int32 // index in loop.sockets
 
 	// mu guards the fields below. The loop holds it while it uses fd.
 	mu      sync.Mutex
@@ -33,13 +34,15 @@ func (t *Task) Add(fd int) (*Socket, error) {
 	if l.stopped {
 		return nil, net.ErrClosed
 	}
-	if err := l.control(unix.EPOLL_CTL_ADD, fd, unix.EPOLLIN|unix.EPOLLET|stickyEvents); err != nil {
+	if len(l.free) == 0 {
+		l.free, l.sockets = append(l.free, int32(len(l.sockets))), append(l.sockets, nil)
+	}
+	s.slot = l.free[len(l.free)-1]
+	event := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLET | stickyEvents, Fd: s.slot}
+	if err := l.control(unix.EPOLL_CTL_ADD, fd, event); err != nil {
 		return nil, err
 	}
-	if missing := fd + 1 - len(l.sockets); missing > 0 {
-		l.sockets = append(l.sockets, make([]*Socket, missing)...)
-	}
-	l.sockets[fd] = s
+	l.sockets[s.slot], l.free = s, l.free[:len(l.free)-1]
 	return s, nil
 }
 
@@ -62,8 +65,8 @@ func (s *Socket) Remove() {
 	s.removed = true
 	l := s.loop
 	l.mu.Lock()
-	l.sockets[s.fd] = nil
-	l.control(unix.EPOLL_CTL_DEL, s.fd, 0) // cannot fail for a registered descriptor
+	l.sockets[s.slot], l.free = nil, append(l.free, s.slot)
+	l.control(unix.EPOLL_CTL_DEL, s.fd, unix.EpollEvent{}) // cannot fail for a registered descriptor
 	l.mu.Unlock()
 	if s.waiter != nil {
 		s.waiter.evict()

@@ -2,6 +2,7 @@ package loop
 
 import (
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"testing"
@@ -73,35 +74,45 @@ func TestReadsContinueWithoutANewEvent(t *testing.T) {
 }
 
 func TestIfIdleSkipsOnlyReadableSockets(t *testing.T) {
-	set := newSet(t, 1, never)
+	request := []byte("request")
+	written, skipped := Result{Wrote: len(request), Done: true}, Result{NotIdle: true, Done: true}
+	idle := func(*net.TCPConn) {}
+	timeout := func(peer *net.TCPConn) { send(t, peer, "HTTP/1.1 408") }
+	cases := []struct {
+		peer   func(*net.TCPConn)
+		ifIdle bool
+		want   Result
+	}{
+		{timeout, false, written}, {timeout, true, skipped}, {idle, true, written}, {idle, false, written},
+		{func(peer *net.TCPConn) { peer.Close() }, true, skipped}, {idle, true, written},
+	}
 	for _, urgent := range []bool{false, true} {
-		var all []running
-		got := make([]Result, 6)
-		for i := range got {
+		set, release := newSet(t, 1, never), make(chan struct{})
+		set.Go(new(Gate), func(*Task) { <-release }) // makes the writes below share a batch
+		var tasks sync.WaitGroup
+		for i, c := range cases {
 			fd, peer := pair(t)
-			switch i % 3 {
-			case 0:
-				defer expect(t, peer, "request")
-			case 1:
-				send(t, peer, "HTTP/1.1 408")
+			if c.peer(peer); c.want.NotIdle {
 				awaitEvents(t, fd, unix.POLLIN)
-			case 2:
-				peer.Close()
-				awaitEvents(t, fd, unix.POLLIN)
+			} else {
+				defer expect(t, peer, string(request))
 			}
-			all = append(all, start(t, set, fd, func(task *Task, s *Socket) {
-				got[i] = task.Do(s, Op{Out: []byte("request"), IfIdle: true, Urgent: urgent})
-			}))
+			tasks.Add(1)
+			set.Go(new(Gate), func(task *Task) {
+				defer tasks.Done()
+				s, err := task.Add(fd)
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				defer s.Remove()
+				if got := task.Do(s, Op{Out: request, IfIdle: c.ifIdle, Urgent: urgent}); got != c.want {
+					t.Errorf("socket %d, urgent %v: got %+v, want %+v", i, urgent, got, c.want)
+				}
+			})
 		}
-		for i, r := range all {
-			want := Result{NotIdle: true, Done: true}
-			if i%3 == 0 {
-				want = Result{Wrote: len("request"), Done: true}
-			}
-			if <-r.done; got[i] != want {
-				t.Errorf("socket %d, urgent %v: got %+v, want %+v", i, urgent, got[i], want)
-			}
-		}
+		close(release)
+		tasks.Wait()
 	}
 }
 

@@ -2,6 +2,7 @@ package loop
 
 import (
 	"iter"
+	"sync/atomic"
 
 	"github.com/pyserve/pyserve/node/wire/batch"
 )
@@ -16,7 +17,7 @@ type Task struct {
 	resume  func() (struct{}, bool)
 	stop    func()
 	yield   func(struct{}) bool
-	stalled func(still func() bool) // see Options.Inspect
+	stalled atomic.Pointer[func(still func() bool)] // see Options.Inspect
 	state   state
 	job
 
@@ -54,8 +55,8 @@ func newTask(l *loop) *Task {
 // run runs jobs until one leaves the loop or the task is stopped.
 func (t *Task) run(yield func(struct{}) bool) {
 	if t.yield = yield; t.loop.inspect != nil {
-		t.stalled = t.loop.inspect()
-		t.loop.inspected.Store(t)
+		stalled := t.loop.inspect()
+		t.stalled.Store(&stalled)
 	}
 	defer func() {
 		if t.f != nil { // runtime.Goexit must not end the loop's goroutine

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -116,6 +117,7 @@ func TestConnWithDeadlineStaysOffLoop(t *testing.T) {
 }
 
 func TestBlockedWriteContinuesOffLoop(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	loops := newLoops(t)
 	c, peer := dialedPair(t)
 	want := make([]byte, 32<<20)
@@ -134,9 +136,7 @@ func TestBlockedWriteContinuesOffLoop(t *testing.T) {
 	})
 	first := make([]byte, 1)
 	peer.Read(first)
-	for range 20 {
-		loops.Run(func(*loop.Task) {}) // hangs if the write holds a loop
-	}
+	loops.Run(func(*loop.Task) {}) // hangs if the write holds the loop
 	if rest, err := io.ReadAll(peer); err != nil || !bytes.Equal(append(first, rest...), want) {
 		t.Errorf("got %d bytes, %v, want the %d bytes that were written", 1+len(rest), err, len(want))
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/wire/batch"
 	"github.com/pyserve/pyserve/node/wire/loop"
 )
@@ -35,8 +36,16 @@ func TestGuardReportsOnlyBlockedTasks(t *testing.T) {
 		t.Errorf("a running task was reported: %s", <-reports)
 	}
 	var got string
-	loops.Run(func(*loop.Task) { got = <-reports })
-	if !strings.Contains(got, "chan receive") || !strings.Contains(got, t.Name()) {
+	testenv.Eventually(t, "a blocked task is reported", func() bool { // it may lose its loop before it blocks
+		loops.Run(func(*loop.Task) {
+			select {
+			case got = <-reports:
+			case <-time.After(100 * time.Millisecond):
+			}
+		})
+		return got != ""
+	})
+	if !strings.Contains(got, "[select") || !strings.Contains(got, t.Name()) {
 		t.Errorf("got %q, want the blocked task's stack", got)
 	}
 }
