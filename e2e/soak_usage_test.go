@@ -159,7 +159,7 @@ func (s *soak) checkReleased(before map[string]usage) {
 func (l usage) above(before usage) string {
 	switch {
 	case l.tunnels > 0, l.inFlight > 0, l.busy > 0, l.permits > 0,
-		l.goroutines > before.goroutines+goroutineSlack,
+		l.goroutines > before.goroutines+goroutineSlack+runtime.GOMAXPROCS(0), // one per event loop
 		l.sockets-l.kept > before.sockets-before.kept+socketSlack,
 		l.pipes > before.pipes+pipeSlack,
 		l.other > before.other+otherSlack*(1+runtime.GOMAXPROCS(0)):
