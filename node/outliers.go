@@ -188,12 +188,12 @@ const detectorUpdateDelay = 100 * time.Microsecond
 // update picks up endpoint changes, applies new ejections and expires old ones. It returns when to run again,
 // or the zero Time.
 func (o *outliers) update() (next time.Time) {
+	o.mu.Lock() // first, so that a concurrent call cannot return before these changes are applied
+	defer o.mu.Unlock()
 	o.remoteMu.Lock()
 	remote, ejectedFrom := o.remote, o.ejectedFrom
 	o.remote, o.ejectedFrom = make(map[poolBackend]struct{}), make(map[string]struct{})
 	o.remoteMu.Unlock()
-	o.mu.Lock()
-	defer o.mu.Unlock()
 	for name := range ejectedFrom {
 		if g := o.detectors[name]; g != nil {
 			g.pool.Refresh()

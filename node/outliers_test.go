@@ -267,6 +267,7 @@ func TestNodesShareEjections(t *testing.T) {
 	}
 	before = bad.requests.Load()
 	testenv.Eventually(t, "c applies the ejections of a and b", func() bool { return len(ejected(nodes[2])) == 1 })
+	nodes[2].outliers.update() // waits until the pool reflects the ejection
 	for range 10 {
 		get(t, nodes[2])
 	}
