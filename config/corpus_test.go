@@ -31,8 +31,7 @@ const refused = "refused"
 
 type corpusCase struct {
 	Name, Config string
-	// exception is the reason the case differs from the releases: "access", "start" or "changed". It is
-	// usually empty.
+	// exception is the reason the case differs from the releases: "access" or "start". It is usually empty.
 	exception string
 }
 
@@ -43,7 +42,10 @@ type corpus struct {
 
 func readCorpus(t *testing.T) corpus {
 	t.Helper()
-	c := corpus{Files: make(map[string][]byte)}
+	// pyservectl passes the digest of a site and the value of an {env: NAME} secret as files with reserved names.
+	c := corpus{Files: map[string][]byte{
+		"\x00site": []byte(strings.Repeat("0", 64)), "\x00env:CHECK_TEXT": []byte("example"),
+	}}
 	names, _ := filepath.Glob(corpusDir + "/*.txt")
 	for _, name := range names {
 		data, err := os.ReadFile(name)
@@ -149,10 +151,7 @@ func (c corpus) check(t *testing.T, one corpusCase, version, want string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	switch got := b.Digest().String(); {
-	case one.exception == "changed" && got == want:
-		t.Error("the resources are unchanged: remove the exception")
-	case one.exception != "changed" && got != want:
+	if got := b.Digest().String(); got != want {
 		t.Errorf("got digest %s, want %s as in %s, for:\n%s\ngot routes %v", got, want, version, one.Config, resources.Routes)
 	}
 }

@@ -149,12 +149,16 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 
 func TestRebuildFromBackupOfRelease(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, _ string, old binaries) {
+	forEachRelease(t, func(t *testing.T, version string, old binaries) {
 		c := &cluster{t: t, dir: t.TempDir(), version: old}
 		c.begin()
 		f := newAccessFixture(c)
 		c.rebuildControl(f.identity)
-		c.ctl("restore", "--yes", f.backup).expect(t, 0, "format 1", "lacks")
+		r := c.ctl("restore", "--yes", f.backup).expect(t, 0)
+		output := r.stdout + r.stderr
+		if got, want := strings.Contains(output, "format 1"), !isAtLeast(t, version, "0.3.0"); got != want {
+			t.Errorf("warning about backup format 1: got %t, want %t:\n%s", got, want, output)
+		}
 		f.check(c)
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 
@@ -41,6 +42,15 @@ func forEachRelease(t *testing.T, test func(t *testing.T, version string, old bi
 			test(t, r.Version, released(t, r.Version))
 		})
 	}
+}
+
+// isAtLeast reports whether the release version is first or a later one.
+func isAtLeast(t *testing.T, version, first string) bool {
+	t.Helper()
+	index := func(version string) int {
+		return slices.IndexFunc(testenv.Releases(t), func(r testenv.Release) bool { return r.Version == version })
+	}
+	return index(version) >= index(first)
 }
 
 // buildRelease builds into bin/releases, where later runs reuse the binaries.

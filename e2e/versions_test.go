@@ -3,6 +3,7 @@ package e2e
 import (
 	"fmt"
 	"net/http"
+	"path/filepath"
 	"testing"
 )
 
@@ -10,7 +11,7 @@ import (
 // pyservectl.
 func TestVersionsWorkTogether(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, _ string, old binaries) {
+	forEachRelease(t, func(t *testing.T, release string, old binaries) {
 		versions := map[string]binaries{"released": old, "new": programs}
 		for name, other := range map[string]string{"released": "new", "new": "released"} {
 			t.Run(name+" control first", func(t *testing.T) {
@@ -18,12 +19,18 @@ func TestVersionsWorkTogether(t *testing.T) {
 				c := &cluster{t: t, dir: t.TempDir(), version: versions[name]}
 				c.begin()
 				backend := newBackend(t, "b1")
+				operate := func() {
+					c.operateWith(t, versions, backend)
+					if isAtLeast(t, release, "0.3.0") {
+						c.deployWith(t, versions)
+					}
+				}
 				for version, program := range versions {
 					n := c.addNode(version + "1")
 					n.program = program.pyserve
 					c.start(n)
 				}
-				c.operateWith(t, versions, backend)
+				operate()
 
 				second := c.addControlOf("second", c.control, versions[other].pyserve)
 				c.addControlOf("third", second, versions[other].pyserve)
@@ -33,10 +40,10 @@ func TestVersionsWorkTogether(t *testing.T) {
 					n.program, n.flags = program.pyserve, []string{"--control", second.listen}
 					c.start(n)
 				}
-				c.operateWith(t, versions, backend)
+				operate()
 				c.control.stop(t) // a control node of the other version becomes the leader
 				c.statusShows("convergence with the other control", func(s status) bool { return s.Converged && len(s.Nodes) == 4 })
-				c.operateWith(t, versions, backend)
+				operate()
 			})
 		}
 	})
@@ -64,6 +71,28 @@ func (c *cluster) operateWith(t *testing.T, versions map[string]binaries, backen
 		c.converged()
 		c.responds(t, path, http.StatusNotFound)
 		c.responds(t, "/stays", http.StatusOK)
+	}
+}
+
+// deployWith uploads a site and replaces the members of a service with each version's pyservectl.
+func (c *cluster) deployWith(t *testing.T, versions map[string]binaries) {
+	t.Helper()
+	defer func(before binaries) { c.version = before }(c.version)
+	client := newClient(t, nil, false)
+	for _, program := range versions {
+		c.version.pyservectl = program.pyservectl
+		name := fmt.Sprint("deploy", c.applied)
+		writeFiles(t, filepath.Join(c.dir, "dist"), "index.html", name)
+		c.mustApply(siteConfig + "    - {path: /api, backends: [{service: api}]}\n")
+		c.ctl("service", "replace", "api", newBackend(t, name).address()).must(t, 0)
+		for _, n := range c.nodes {
+			if got := get(t, client, "http://"+n.listen+"/").body; got != name {
+				t.Errorf("%s: got the index %q, want %q", n.name, got, name)
+			}
+			if got := get(t, client, "http://"+n.listen+"/api").header.Get("X-Backend"); got != name {
+				t.Errorf("%s: got a response from %q, want %q", n.name, got, name)
+			}
+		}
 	}
 }
 
