@@ -83,7 +83,7 @@ func TestBalancingProblems(t *testing.T) {
 		"sticky: {cookie: " + strings.Repeat("a", 257) + "}":                   "1 to 256 characters",
 		"sticky: {ttl: 0s}":                                                    `"0s" is out of range`,
 		"sticky: {ttl: 9601h}":                                                 `"9601h" is out of range`,
-		"sticky: true":                                                         "expected a mapping such as {cookie:",
+		"sticky: lax":                                                          "expected true, or a mapping such as {cookie:",
 		"slow_start: 10ms":                                                     "too short to have an effect",
 		"slow_start: 2h":                                                       `"2h" is out of range`,
 	} {

@@ -132,7 +132,7 @@ func TestHostWithoutCertificate(t *testing.T) {
 	files := make(map[string][]byte)
 	files["./ssl/cert.pem"], files["./ssl/key.pem"] = newAuthority(t).pairFor("a.example", "*.b.example")
 	document := func(hosts, more string) string {
-		return "server: {http_port: 80, reverse_proxy: [{port: 80, hosts: [" + hosts + "]" + more +
+		return "server: {http_port: 80, reverse_proxy: [{port: 3000, hosts: [" + hosts + "]" + more +
 			"}]}\nssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}"
 	}
 	wantProblems(t, document("a.example, c.b.example, '*.b.example'", ""), files)

@@ -26,7 +26,8 @@ type redirectSettings struct {
 type responseDecoder struct{ *fileReader }
 
 var redirectSection = section[responseDecoder, redirectSettings]{
-	Form: `a mapping such as {to: "https://example.com{path}", status: 308}`,
+	Form:  `a URL, or a mapping such as {to: "https://example.com{path}", status: 308}`,
+	Short: "to",
 	Keys: []key[responseDecoder, redirectSettings]{
 		{Name: "to", Form: "URL or path template",
 			Doc: "the target; the request's query is appended unless the target contains `?`, `#` or `{query}`",
@@ -164,11 +165,7 @@ func (r *reader) checkDirectResponse(e *entry) {
 	} else if e.files.IsSet() {
 		name = "files"
 	}
-	for _, at := range e.backendKeys() {
-		if at.IsSet() {
-			r.Errorf(at, "cannot be combined with %s, which does not use a backend: remove one of them", name)
-		}
-	}
+	r.rejectBackendKeys(e, e.backendKeys(), name+", which does not use a backend", "remove one of them")
 	for i := range routeOptions {
 		o := &routeOptions[i]
 		if own := o.value(e.policies); own.IsSet() && !o.appliesTo(e.policies) {

@@ -15,10 +15,11 @@ func (r *reader) clusterName(v value) (string, bool) {
 	return name, ok
 }
 
-// guards returns the settings that protect a cluster from having the wrong config applied: the cluster name and
-// max_removed_percent.
+// guards returns the settings that protect a cluster from having the wrong config applied: the cluster name, the
+// team and max_removed_percent.
 func (d *documentSettings) guards() model.Guards {
-	g := model.Guards{Cluster: d.cluster.Value, ClusterLine: int(d.cluster.At.Line)}
+	g := model.Guards{Cluster: d.cluster.Value, ClusterLine: int(d.cluster.At.Line), Team: d.team.Value,
+		TeamLine: int(d.team.At.Line)}
 	if limit := d.server.rollout.Value.maxRemovedPercent; limit.IsSet() {
 		g.MaxRemovedPercent = &limit.Value
 	}

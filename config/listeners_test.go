@@ -90,7 +90,7 @@ func TestHTTP3(t *testing.T) {
 func TestInvalidListeners(t *testing.T) {
 	const route = "  reverse_proxy: [{}]\n"
 	for _, c := range []struct{ server, want string }{
-		{"  http_port: 80\n" + route, "2: server.http_port: redirects to HTTPS, but TLS is disabled: enable it with ssl: " +
+		{"  http_port: 81\n" + route, "2: server.http_port: redirects to HTTPS, but TLS is disabled: enable it with ssl: " +
 			"{enabled: true}, or use server.port for plain HTTP"},
 		{"  https_port: 80\n" + route, "2: server.https_port: warning: has no effect: it applies only to http_port redirects and HTTP/3"},
 		{"  http3: true\n" + route,

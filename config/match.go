@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -93,6 +94,14 @@ func (r matchDecoder) fieldMatches(
 	return out, r.ErrorCount() == before
 }
 
+// responseHeader matches a lowercase header line that only responses carry.
+var responseHeader = regexp.MustCompile(`^(?:(?:x-frame-options|x-content-type-options|x-xss-protection|x-robots-tag|` +
+	`x-powered-by|x-permitted-cross-domain-policies|x-dns-prefetch-control|x-download-options|strict-transport-security|` +
+	`(?:content-security|referrer|permissions|feature|cross-origin-\w+)-policy(?:-report-only)?|timing-allow-origin|` +
+	`access-control-(?:allow-[\w-]+|expose-headers|max-age)|set-cookie|clear-site-data|server|server-timing|location|` +
+	`vary|etag|expires|last-modified|age|accept-ranges|alt-svc|retry-after|(?:www|proxy)-authenticate):|` +
+	`cache-control:.*\b(?:public|private|immutable|s-maxage|must-revalidate)\b)`)
+
 func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.FieldMatch, bool) {
 	m := &resourcev1.FieldMatch{Name: strings.ToLower(name)}
 	instead := map[string]string{":authority": "hosts", ":path": "path", ":method": "methods"}[m.Name]
@@ -118,6 +127,10 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: remove it", quote(exact))
 	default:
 		r.WarnIfInvisible(v, exact)
+		if responseHeader.MatchString(m.Name + ": " + strings.ToLower(exact)) {
+			r.Warnf(at, "this is a response header, but headers selects the requests that the route matches: "+
+				"to send it, use response_headers: {set: {%s: VALUE}}", name)
+		}
 		return m, true
 	}
 	return nil, false

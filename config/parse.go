@@ -27,6 +27,7 @@ type Tolerance = syntax.Tolerance
 const (
 	AllowEmpty     = syntax.AllowEmpty
 	AcceptedBefore = syntax.AcceptedBefore
+	ForTeam        = syntax.ForTeam
 )
 
 // Text returns a config in UTF-8, as [Parse] reads it. A config with an invalid encoding is returned unchanged.
@@ -124,6 +125,7 @@ func schemeOf(top value) string {
 // documentSettings is the top level of a config, as written.
 type documentSettings struct {
 	cluster   option[string]
+	team      option[string]
 	server    serverSettings
 	ssl       option[sslSettings]
 	locations locationSet
@@ -140,6 +142,9 @@ var documentSection = section[*reader, documentSettings]{
 		{Name: "cluster", Form: "name", Doc: "the cluster's name; `apply`, `plan` and `diff` reject an unnamed or " +
 			"differently named cluster",
 			Read: func(r *reader, v value, d *documentSettings) { d.cluster.Take(v, r.clusterName) }},
+		{Name: "team", Form: "name",
+			Doc:  "the [team](../guides/teams.md) that owns this config, as if `--team` were given; any other team is rejected",
+			Read: func(r *reader, v value, d *documentSettings) { d.team.Take(v, r.teamName) }},
 		{Name: "include", Form: "list of paths", Default: "[]",
 			Doc:  "the files, directories or glob patterns to merge into this config, relative to this file",
 			Read: loaderKey(includeShape)},
@@ -314,6 +319,9 @@ func (r *reader) document(top value) *model.Resources {
 	if !documentSection.Read(r, top, &d) {
 		return nil
 	}
+	if d.team.IsSet() {
+		r.checkTeamKeys(top, "the config of team "+d.team.Value+" ("+r.LineOf(d.team.At)+")")
+	}
 	for name, node := range syntax.Pairs(top.Node) {
 		if name.Value == "http" {
 			http := top.Child(name.Value, node)
@@ -379,6 +387,9 @@ func (r *reader) document(top value) *model.Resources {
 	d.security.narrow(routes)
 	routes.protect(d.server.passwords)
 	routes.security = &d.security
+	if !d.team.IsSet() && !r.Tolerates(ForTeam) {
+		routes.warnOwnListeners(d.server.tcp, out.Listeners())
+	}
 	isUseful := func(g *routeGroup) bool {
 		return !g.first.isUnserved && !(g.first.isDeadEnd && legacy.ServesFiles(top))
 	}

@@ -148,7 +148,7 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{"serevr: {}", "1: serevr: unknown key: did you mean server?"},
 		{"Server: {}", "1: Server: unknown key: did you mean server?"},
 		{"frobnicate: {}", "1: not a PyServe config: add a server section"},
-		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: use cluster, include, variables, server, ssl or extensions"},
+		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: use cluster, team, include, variables, server, ssl or extensions"},
 		{"loging: {}", "1: loging: unknown key: did you mean logging?"},
 		{"reverse_proxy: []", "1: reverse_proxy: misplaced key: move it under server"},
 		{"server: {ssl: {}}", "1: server.ssl: misplaced key: move it to the top level, next to server"},

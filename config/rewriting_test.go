@@ -178,11 +178,12 @@ func TestResponseProblems(t *testing.T) {
 	for entry, want := range map[string]string{
 		"redirect: {}": at +
 			`redirect: missing redirect target: add a setting such as to: "https://example.com{path}"`,
-		"redirect: {to: '/a b'}":             at + `redirect.to: "/a b" contains an invalid URL character: percent-encode it`,
-		`redirect: {to: '/\a'}`:              at + `redirect.to: "/\\a" contains an invalid URL character: percent-encode it`,
-		"redirect: {to: /a, status: 304}":    at + "redirect.status: 304 is not a redirect status: must be 301, 302, 303, 307 or 308",
-		"{redirect: {to: /a}, respond: {}}":  at + "respond: cannot be combined with redirect: remove one of them",
-		"{redirect: {to: /a}, host: b}":      at + "host: cannot be combined with redirect, which does not use a backend: remove one of them",
+		"redirect: {to: '/a b'}":            at + `redirect.to: "/a b" contains an invalid URL character: percent-encode it`,
+		`redirect: {to: '/\a'}`:             at + `redirect.to: "/\\a" contains an invalid URL character: percent-encode it`,
+		"redirect: {to: /a, status: 304}":   at + "redirect.status: 304 is not a redirect status: must be 301, 302, 303, 307 or 308",
+		"{redirect: {to: /a}, respond: {}}": at + "respond: cannot be combined with redirect: remove one of them",
+		"{redirect: {to: /a}, host: b}": at + "host: cannot be combined with redirect, which does not use a backend: " +
+			`to match requests for this host, use hosts: ["b"]; otherwise remove one of them`,
 		"{respond: {}, backends: [{}]}":      at + "backends: cannot be combined with respond, which does not use a backend: remove one of them",
 		"{respond: {}, strip_path: true}":    at + "strip_path: warning: has no effect: respond does not use a backend",
 		"respond: {status: 101}":             at + "respond.status: 101 is out of range: expected an integer from 200 to 599",

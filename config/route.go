@@ -247,7 +247,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 	case e.split.IsSet():
 		r.takeSplit(e)
 	case e.backends.IsSet():
-		r.rejectBackendKeys(e)
+		r.rejectBackendKeys(e, e.single[0].written(), "backends", "set it in backends, or remove backends")
 	default:
 		e.single[0].at = e.at
 		e.backends.Value = e.single[:]
@@ -334,11 +334,18 @@ func (r *reader) checkRegex(e *entry) {
 	}
 }
 
-func (r *reader) rejectBackendKeys(e *entry) {
-	const message = "cannot be combined with backends: set it in backends, or remove backends"
-	for _, at := range e.single[0].written() {
-		if at.IsSet() {
-			r.Errorf(at, message)
+// rejectBackendKeys reports each of keys that is set, because it conflicts with the key other.
+func (r *reader) rejectBackendKeys(e *entry, keys []place, other, advice string) {
+	b := &e.single[0]
+	_, isSocket := syntax.SocketPath(b.host.Value)
+	for _, at := range keys {
+		switch {
+		case !at.IsSet():
+		case at == b.host.At && !isSocket && !b.port.IsSet() && !e.hosts.IsSet():
+			r.Errorf(at, "cannot be combined with %s: to match requests for this host, use hosts: [%s]; otherwise %s",
+				other, quote(b.host.Value), advice)
+		default:
+			r.Errorf(at, "cannot be combined with %s: %s", other, advice)
 		}
 	}
 }

@@ -157,7 +157,7 @@ var routeOptions = []routeOption{
 			})
 		},
 		emptyNeverConflicts: true, withoutBackend: true},
-	{name: "redirect", form: "section", about: "redirects to another URL instead of using a backend",
+	{name: "redirect", form: "section, or the URL template of `to`", about: "redirects to another URL instead of using a backend",
 		value: func(p *policies) syntax.Setting { return &p.redirect },
 		read: func(r *reader, v value, e *entry) {
 			e.redirect.Take(v, func(v value) (*resourcev1.Redirect, bool) { return responseDecoder{r.fileReader}.redirect(v, e) })
@@ -167,7 +167,7 @@ var routeOptions = []routeOption{
 		value:          func(p *policies) syntax.Setting { return &p.respond },
 		read:           func(r *reader, v value, e *entry) { e.respond.Take(v, responseDecoder{r.fileReader}.respond) },
 		withoutBackend: true, perRoute: true},
-	{name: "files", form: "section", about: "serves static files instead of using a backend",
+	{name: "files", form: "section, or the directory of `dir`", about: "serves static files instead of using a backend",
 		value:          func(p *policies) syntax.Setting { return &p.files },
 		read:           func(r *reader, v value, e *entry) { e.files.Take(v, filesDecoder{r.fileReader}.decode) },
 		withoutBackend: true, perRoute: true},
@@ -177,7 +177,7 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			e.retries.TakeUnlessOff(r, v, noRetries(), retriesDecoder{r.Reader}.decode)
 		}},
-	{name: "sticky", form: "section", about: "uses a cookie to pin each client to the backend of its first request",
+	{name: "sticky", form: "section, or true", about: "uses a cookie to pin each client to the backend of its first request",
 		value: func(p *policies) syntax.Setting { return &p.sticky },
 		read: func(r *reader, v value, e *entry) {
 			e.sticky.TakeUnlessOff(r, v, nil, stickyDecoder{r.Reader}.decode)

@@ -122,8 +122,8 @@ func (s *Sites) Check(parsed *model.Resources) error {
 	return nil
 }
 
-// Warnings returns a warning for each single-page application that lacks its index file, usually because the dir
-// setting is wrong.
+// Warnings returns a warning for each empty site and each single-page application that lacks its index file, usually
+// because the build failed or the dir setting is wrong.
 func (s *Sites) Warnings(parsed *model.Resources) (warnings []string) {
 	indexes := map[website.ID][]string{}
 	for _, route := range parsed.Routes {
@@ -133,6 +133,11 @@ func (s *Sites) Warnings(parsed *model.Resources) (warnings []string) {
 		}
 	}
 	for name, d := range s.All {
+		if len(d.Manifest.Files) == 0 {
+			warnings = append(warnings, fmt.Sprintf("%s has no files to publish (hidden files are skipped): "+
+				"build the site, or correct the directory", quote(name)))
+			continue
+		}
 		for _, index := range slices.Sorted(slices.Values(indexes[d.Manifest.ID()])) {
 			if !slices.ContainsFunc(d.Manifest.Files, func(f website.File) bool { return f.Path == index }) {
 				warnings = append(warnings, fmt.Sprintf("%s has no %s, which spa requires", quote(name), index))

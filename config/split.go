@@ -62,12 +62,7 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 
 // takeSplit collects the backends of all parts of a traffic split into the entry.
 func (r *reader) takeSplit(e *entry) {
-	const message = "cannot be combined with split: remove it"
-	for _, at := range append(e.single[0].written(), e.backends.At) {
-		if at.IsSet() {
-			r.Errorf(at, message)
-		}
-	}
+	r.rejectBackendKeys(e, append(e.single[0].written(), e.backends.At), "split", "remove it")
 	e.backends.Value = nil
 	for i, p := range e.split.Value {
 		for _, b := range p.backends.Value {

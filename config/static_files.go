@@ -33,7 +33,8 @@ type filesSettings struct {
 type filesDecoder struct{ *fileReader }
 
 var filesSection = section[filesDecoder, filesSettings]{
-	Form: "a mapping such as {dir: ./dist}",
+	Form:  "a directory such as ./dist, or a mapping such as {dir: ./dist, spa: true}",
+	Short: "dir",
 	Keys: []key[filesDecoder, filesSettings]{
 		{Name: "dir", Form: "directory", Doc: "the directory to serve; relative to the config file and uploaded with it",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.dir.Take(v, r.AsFilePath("a directory")) }},

@@ -18,7 +18,7 @@ const (
 type stickyDecoder struct{ *syntax.Reader }
 
 var stickySection = section[stickyDecoder, resourcev1.Sticky]{
-	Form: "a mapping such as {cookie: pyserve_backend, ttl: 1h}",
+	Form: "true, or a mapping such as {cookie: pyserve_backend, ttl: 1h}",
 	Keys: []key[stickyDecoder, resourcev1.Sticky]{
 		{Name: "cookie", Form: "cookie name", Default: defaultStickyCookie,
 			Doc: "the name of the cookie, which is set on the first response to a client",
@@ -43,6 +43,9 @@ var stickySection = section[stickyDecoder, resourcev1.Sticky]{
 func (r stickyDecoder) decode(v value) (*resourcev1.Sticky, bool) {
 	before := r.ErrorCount()
 	s := &resourcev1.Sticky{Cookie: defaultStickyCookie}
+	if r.IsOn(v) {
+		return s, true
+	}
 	return s, stickySection.Read(r, v, s) && r.ErrorCount() == before
 }
 

@@ -2,7 +2,7 @@ package config
 
 import (
 	"fmt"
-	"strings"
+	"regexp"
 	"time"
 
 	"gopkg.in/yaml.v3"
@@ -12,29 +12,62 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// The functions in this file require a config that [Parse] has accepted.
+func (r *reader) teamName(v value) (string, bool) {
+	name, ok := r.Text(v, "a name such as shop")
+	if err := model.CheckTeamName(name); ok && err != nil {
+		r.Errorf(v, "%v", err)
+		return "", false
+	}
+	return name, ok
+}
+
+// mayNameTeam is a pre-check that avoids parsing most configs twice.
+var mayNameTeam = regexp.MustCompile(`\bteam["']?\s*:`)
+
+// TeamOf returns the value and line of a config's team key, or "" if the key is missing or invalid. The rest of the
+// config may have errors, since its files may exist only in the team's stored config.
+func TeamOf(document []byte) (team string, line int) {
+	if !mayNameTeam.Match(document) {
+		return "", 0
+	}
+	if tree, _ := Tree(document); tree != nil {
+		for name, v := range (value{Node: tree}).Entries() {
+			if name.Value == "team" {
+				team, _ = newReader(nil, time.Time{}).teamName(v)
+				return team, v.Node.Line
+			}
+		}
+	}
+	return "", 0
+}
+
+// checkTeamKeys reports each setting that a team's config must not contain. subject describes the config.
+func (r *reader) checkTeamKeys(top value, subject string) {
+	const message = "is reserved for the cluster's config: %s may contain only server.reverse_proxy and server.defaults"
+	for name, v := range top.Entries() {
+		switch key := name.Value; {
+		case key == "server":
+			for name, v := range v.Entries() {
+				if name.Value != "reverse_proxy" && name.Value != "defaults" && serverSection.HasKey(name.Value) {
+					r.Errorf(syntax.PlaceOf(name, v.Step), message, subject)
+				}
+			}
+		case key != "cluster" && key != "team" && documentSection.HasKey(key):
+			r.Errorf(syntax.PlaceOf(name, v.Step), message, subject)
+		}
+	}
+}
+
+// The remaining functions require a config that [Parse] has accepted.
 
 // CheckTeamKeys returns an error for each setting that a team's config must not contain.
 func CheckTeamKeys(document []byte) Problems {
-	const message = "is reserved for the cluster's config: a team's config may contain only server.reverse_proxy and " +
-		"server.defaults"
-	r := newReader(nil, time.Now())
 	root, problems := syntax.ParseText(document)
 	if problems != nil {
 		return problems
 	}
-	for name, v := range (value{Node: syntax.Resolve(root)}).Entries() {
-		switch key := name.Value; {
-		case key == "server":
-			for name, v := range v.Entries() {
-				if name.Value != "reverse_proxy" && name.Value != "defaults" {
-					r.Errorf(syntax.PlaceOf(name, v.Step), message)
-				}
-			}
-		case key != "cluster" && key != "variables" && !strings.HasPrefix(key, documentSection.AnchorPrefix):
-			r.Errorf(syntax.PlaceOf(name, v.Step), message)
-		}
-	}
+	r := newReader(nil, time.Now())
+	r.checkTeamKeys(value{Node: syntax.Resolve(root)}, "a team's config")
 	return r.Problems()
 }
 

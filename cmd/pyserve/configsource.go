@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/source"
 )
 
@@ -33,11 +34,20 @@ func (c configSource) isSet() bool { return len(c.allPaths()) > 0 }
 
 func (c configSource) String() string { return strings.Join(c.allPaths(), ", ") }
 
-// load rereads the config and its variable files.
+// load rereads the config and its variable files. It rejects a team's config, which is only part of a cluster's.
 func (c configSource) load() (*source.Config, error) {
-	return source.Load(c.allPaths(), source.Options{
+	loaded, err := source.Load(c.allPaths(), source.Options{
 		Vars: nonEmpty(c.vars...), VarFiles: nonEmpty(c.varFiles...), Getenv: os.Getenv,
 	})
+	if err != nil {
+		return nil, err
+	}
+	if team, line := config.TeamOf(loaded.Data); team != "" {
+		message := "the config belongs to team " + team + ": apply it to a cluster with pyservectl apply, " +
+			"or remove this key to serve it alone"
+		return nil, problemsError([]source.Problem{loaded.Locate(config.Problem{Line: line, Path: "team", Message: message})})
+	}
+	return loaded, nil
 }
 
 func problemsError(problems []source.Problem) error {

@@ -168,8 +168,15 @@ func (s *settings) loadChecked(
 }
 
 // checkWithCluster returns the config's problems, or nil if it is valid. A referenced file need not exist
-// locally if the cluster already stores it.
+// locally if the cluster already stores it. If the config names a team, all further calls act for that team.
 func (s *settings) checkWithCluster(cmd *cobra.Command, d *document, tolerate ...config.Tolerance) []report.Problem {
+	if team, line := config.TeamOf(d.data); team != "" {
+		if flag := s.dialer.Team; flag != "" && flag != team {
+			message := fmt.Sprintf("the config belongs to team %s, but --team is %q: remove the flag", team, flag)
+			return report.LocalProblems(d.source.Locate(config.Problem{Line: line, Path: "team", Message: message}))
+		}
+		s.dialer.Team = team
+	}
 	resources, problems := d.check(tolerate...)
 	if missing := d.missing(); resources == nil && len(missing) > 0 {
 		err := s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {

@@ -2,6 +2,7 @@ package model
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 )
 
@@ -16,6 +17,17 @@ func CheckClusterName(name string) error {
 	return nil
 }
 
+var teamName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,62}$`)
+
+// CheckTeamName returns an error unless name is a valid team name.
+func CheckTeamName(name string) error {
+	if !teamName.MatchString(name) {
+		return fmt.Errorf("invalid team name %.80q: must be 1 to 63 characters of a-z 0-9 _ - "+
+			"and start with a letter or digit", name)
+	}
+	return nil
+}
+
 // Guards are safety checks that prevent the wrong config from being applied to a cluster. Only control nodes
 // enforce them. They are not part of a bundle, so older nodes can serve a config that sets them.
 type Guards struct {
@@ -23,6 +35,9 @@ type Guards struct {
 	// number of that setting.
 	Cluster     string
 	ClusterLine int
+	// Team is the only team that may apply the config, or "" if unset. TeamLine is the line number of that setting.
+	Team     string
+	TeamLine int
 	// MaxRemovedPercent is server.rollout.max_removed_percent, or nil.
 	MaxRemovedPercent *uint32
 }

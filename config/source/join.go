@@ -173,6 +173,7 @@ func (j *joiner) merge(into, from *yaml.Node, parent string) {
 		}
 		switch isNew := syntax.IsNull(have); {
 		case syntax.IsNull(node):
+		case path == "team" && !isNew && node.Kind == yaml.ScalarNode && node.Value == have.Value: // each file may name its owner
 		case !isNew && (have.Kind != node.Kind || node.Kind == yaml.ScalarNode):
 			j.errorf(name.Line, path, "is also set at %s: keep only one", j.files.position(have.Line))
 		case node.Kind == yaml.ScalarNode:

@@ -144,7 +144,7 @@ func isSelfContained(data []byte) bool {
 }
 
 // blank matches a file that contains only comments.
-var blank = regexp.MustCompile(`\A\x{FEFF}?(?:\s|#[^\r\n]*[\r\n]|---)*(?:#[^\r\n]*)?\z`)
+var blank = regexp.MustCompile(`\A\x{FEFF}?(?:\s|#[^\r\n]*[\r\n]|---|\.\.\.)*(?:#[^\r\n]*)?\z`)
 
 // add parses a file and loads the files that it includes.
 func (l *loader) add(f *file, id string) {
@@ -157,10 +157,17 @@ func (l *loader) add(f *file, id string) {
 	case l.bytes > MaxBytes:
 		l.exceeded(f.offset+1, "config files exceed %d MiB in total", MaxBytes>>20)
 	}
-	if l.full || blank.Match(f.data) {
+	if l.full {
 		return
 	}
-	tree, problems := config.Tree(f.data)
+	var tree *yaml.Node
+	var problems config.Problems
+	if !blank.Match(f.data) {
+		tree, problems = config.Tree(f.data)
+	}
+	if len(problems) == 0 && (tree == nil || hasNoValues(tree)) {
+		l.warnf(f.offset+1, "", "the file is empty, so any routes that it had are removed: restore its content, or delete it")
+	}
 	for _, p := range problems {
 		l.report(Problem{f.name, p})
 	}
@@ -177,6 +184,20 @@ func (l *loader) add(f *file, id string) {
 		l.includeAll(f, v)
 		l.including = l.including[:len(l.including)-1]
 	}
+}
+
+// hasNoValues reports whether a tree has only keys, like a file that was truncated after "reverse_proxy:". An empty
+// list is a value.
+func hasNoValues(node *yaml.Node) bool {
+	if node.Kind != yaml.MappingNode {
+		return syntax.IsNull(node)
+	}
+	for name, inner := range syntax.Pairs(node) {
+		if name.Value == "variables" || !hasNoValues(inner) { // a null variable is a required one
+			return false
+		}
+	}
+	return true
 }
 
 func addOffset(node *yaml.Node, offset int) {

@@ -253,7 +253,7 @@ func TestPathsAreRelativeToTheirFile(t *testing.T) {
 func TestLimits(t *testing.T) {
 	many := tree{"m": "include: [d]"}
 	for i := range MaxFiles {
-		many["d/"+strconv.Itoa(i)+".yaml"] = ""
+		many["d/"+strconv.Itoa(i)+".yaml"] = "server: {reverse_proxy: []}"
 	}
 	half := "#" + strings.Repeat("x", MaxBytes/2)
 	aliases := "variables:\nx-0: &a0 " + strings.Repeat("x", 1<<16) + "\n"

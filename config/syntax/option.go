@@ -2,6 +2,7 @@ package syntax
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -76,14 +77,18 @@ func (r *Reader) IsOff(v Value) bool {
 	if r.RecordsShape(v, func() Shape { return Shape{"enum": []any{false, "off", "Off", "OFF", "no", "No", "NO"}} }) {
 		return false
 	}
-	if v.Node.Kind != yaml.ScalarNode || v.Node.Tag != BoolTag && v.Node.Tag != StringTag || !isPlain(v.Node) {
-		return false
-	}
-	switch strings.ToLower(v.Node.Value) {
-	case "off", "false", "no":
-		return true
-	}
-	return false
+	return isWord(v.Node, "off", "false", "no")
+}
+
+// IsOn reports whether v is "true", "on" or "yes".
+func (r *Reader) IsOn(v Value) bool {
+	return !r.RecordsShape(v, func() Shape { return BooleanShape }) && isWord(v.Node, "on", "true", "yes")
+}
+
+// isWord reports whether node is one of words, unquoted and in any case.
+func isWord(node *yaml.Node, words ...string) bool {
+	return node.Kind == yaml.ScalarNode && (node.Tag == BoolTag || node.Tag == StringTag) && isPlain(node) &&
+		slices.Contains(words, strings.ToLower(node.Value))
 }
 
 // Parser reads a value. It returns false after reporting a problem. Each As method returns a Parser for

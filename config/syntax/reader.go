@@ -22,6 +22,8 @@ const (
 	// paths, methods and hosts literally. Because this changes the meaning of valid configs, callers should
 	// first parse without AcceptedBefore.
 	AcceptedBefore
+	// ForTeam omits the warnings that depend on the listeners, which only the cluster's config defines.
+	ForTeam
 )
 
 // NamesOnly is for callers that need only file names. It turns unsupported access restrictions into warnings.

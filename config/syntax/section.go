@@ -15,6 +15,8 @@ type Section[D Decoder, T any] struct {
 	// Form describes the expected mapping in error messages.
 	Form string
 	Keys []Key[D, T]
+	// Short, if set, names a key whose value may be written instead of the mapping. The value must be a string.
+	Short string
 	// AnchorPrefix, if set, is the prefix of keys that only hold anchors and are ignored.
 	AnchorPrefix string
 	// Advise suggests a replacement for an unknown key, or returns "". It may be nil.
@@ -53,9 +55,16 @@ const (
 func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 	r := d.base()
 	if r.RecordsShape(v, func() Shape { return s.Shape(d) }) {
+		if s.Short != "" {
+			r.RecordsShape(v, func() Shape { return Shape{"type": "string"} })
+		}
 		return false
 	}
 	if IsNull(v.Node) {
+		return true
+	}
+	if s.Short != "" && v.Node.Kind == yaml.ScalarNode && v.Node.Tag == StringTag && !r.IsOn(v) && !r.IsOff(v) {
+		s.Keys[s.index(v, s.Short)].Read(d, v, into)
 		return true
 	}
 	if v.Node.Kind != yaml.MappingNode {

@@ -3,6 +3,8 @@ package syntax
 import (
 	"cmp"
 	"fmt"
+	"regexp"
+	"strings"
 
 	"gopkg.in/yaml.v3"
 
@@ -53,7 +55,11 @@ func (c *treeCheck) refuse(node *yaml.Node, message string) {
 }
 
 func (c *treeCheck) errorf(node *yaml.Node, format string, args ...any) {
-	c.r.add(false, node.Line, node.Column, func() (string, string) {
+	c.problemf(false, node, format, args...)
+}
+
+func (c *treeCheck) problemf(warning bool, node *yaml.Node, format string, args ...any) {
+	c.r.add(warning, node.Line, node.Column, func() (string, string) {
 		var last *step
 		for _, s := range c.path {
 			last = &step{last, s.Key, s.index}
@@ -139,7 +145,9 @@ func (c *treeCheck) tag(node *yaml.Node) {
 	}
 }
 
-// keys rejects duplicate keys, non-string keys and invalid merges.
+var keyVariable = regexp.MustCompile(`\$\{[A-Za-z_]\w{0,127}(?::?[-?=+][\w./-]{0,64})?\}`)
+
+// keys rejects duplicate keys, non-string keys and invalid merges, and warns about variables in keys.
 func (c *treeCheck) keys(mapping *yaml.Node) {
 	const few = 16 // up to this many keys, pairwise comparison is faster than a map
 	var seen map[string]*yaml.Node
@@ -155,6 +163,10 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		}
 		if name.Tag == mergeTag {
 			c.merge(mapping.Content[i+1])
+		}
+		if strings.Contains(name.Value, "${") && keyVariable.MatchString(name.Value) {
+			c.problemf(true, written, "%s is literal text in a key, because variables are substituted only in values: "+
+				"write the key in full", keyVariable.FindString(name.Value))
 		}
 		var first *yaml.Node
 		if seen != nil {

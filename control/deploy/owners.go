@@ -173,10 +173,15 @@ func (r *Revisions) parse(d Document, tolerate ...config.Tolerance) (*teams.Conf
 		message := fmt.Sprintf("config too large: %d KiB (limit %d KiB per team)", len(d.Data)>>10, teams.MaxDocumentBytes>>10)
 		return nil, config.Problems{{Line: 1, Message: message}}
 	}
+	if d.Team != "" {
+		tolerate = append(slices.Clip(tolerate), config.ForTeam)
+	}
 	resources, problems := config.Parse(d.Data, r.filesOf(d), tolerate...)
 	switch {
 	case resources == nil:
 		return nil, problems
+	case resources.Guards.Team != "" && resources.Guards.Team != d.Team:
+		return nil, config.Problems{wrongTeam(resources.Guards, d.Team)}
 	case d.Team == "":
 		return &teams.Config{Document: d.Data, Resources: resources}, problems
 	}
@@ -184,6 +189,17 @@ func (r *Revisions) parse(d Document, tolerate ...config.Tolerance) (*teams.Conf
 		return nil, reserved
 	}
 	return teams.NewConfig(d.Team, d.Data, resources), problems
+}
+
+// wrongTeam returns the error for a config that names a team other than the caller's. pyservectl selects the team
+// that a config names, so only other clients get this error.
+func wrongTeam(g model.Guards, caller string) config.Problem {
+	message := fmt.Sprintf("the config belongs to team %s, not team %s", g.Team, caller)
+	if caller == "" {
+		message = fmt.Sprintf("the config belongs to team %s and cannot replace the cluster's config: "+
+			"use --team %[1]s, or the gRPC metadata %s: %[1]s", g.Team, operatorv1.TeamKey)
+	}
+	return config.Problem{Line: g.TeamLine, Path: "team", Message: message}
 }
 
 // partsOf returns the active routes derived from a team's route. Commands for that route also apply to them.

@@ -1,5 +1,6 @@
-# pyservectl apply teams/blog --team blog --var-file environments/staging.env
+# pyservectl apply teams/blog --var-file environments/staging.env
 cluster: ${CLUSTER}
+team: blog
 variables:
   CLUSTER:
   DOMAIN:

@@ -1,5 +1,6 @@
-# pyservectl apply teams/shop --team shop --var-file environments/staging.env
+# pyservectl apply teams/shop --var-file environments/staging.env
 cluster: ${CLUSTER}
+team: shop
 variables:
   CLUSTER:
   DOMAIN:
