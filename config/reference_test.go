@@ -166,7 +166,8 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 	}
 }
 
-func TestExamplesOfTheManualAreAccepted(t *testing.T) {
+// exampleFiles returns the files that the manual's examples refer to.
+func exampleFiles(t *testing.T) map[string][]byte {
 	files := sslFiles(t)
 	files["./ssl/cert.pem"], files["./ssl/key.pem"] = newAuthority(t).pairFor("*.example.com", "*.shop.example.com")
 	files["./client.pem"], files["./client-key.pem"] = files["./ssl/cert.pem"], files["./ssl/key.pem"]
@@ -181,6 +182,11 @@ func TestExamplesOfTheManualAreAccepted(t *testing.T) {
 		files[name] = []byte("secret\n")
 	}
 	files["./tsig.key"], files["./tsig-secret"], files["./eab.key"] = []byte(tsigKeygen), []byte(tsigSecret), []byte(macKey)
+	return files
+}
+
+func TestExamplesOfTheManualAreAccepted(t *testing.T) {
+	files := exampleFiles(t)
 	for _, example := range docstest.Configs(t) {
 		wantProblems(t, example, files)
 	}

@@ -239,7 +239,7 @@ func TestDiffOfRoutesWithResponses(t *testing.T) {
 		want     string
 	}{
 		{answered, answered, ""},
-		{served, answered, "changed route /\n  backends: - localhost:81\n  redirect: to \"http://a\", status 308"},
+		{served, answered, "changed route /\n  backends: - localhost:81\n  redirect: {to: \"http://a\"}"},
 		{answered, served, "changed route /\n  backends: + localhost:81\n  redirect: removed"},
 	} {
 		got := strings.Split(changesText(diff.Resources(c.from, c.to)), "\n")

@@ -88,10 +88,10 @@ func TestDiffHidesSecrets(t *testing.T) {
 		from, to *model.Resources
 		want     string
 	}{
-		"new":        {nil, next, `Authorization", value "(secret)"`},
+		"new":        {nil, next, `Authorization: "(secret)"`},
 		"changed":    {old, next, "request_headers: Authorization: (secret) changed"},
 		"to a file":  {literal, next, "request_headers: Authorization: (secret) changed"},
-		"credential": {nil, mustParse(t, routeEntry("request_headers: {set: {X-Api-Key: Bearer}}"), nil), `X-Api-Key", value "(secret)"`},
+		"credential": {nil, mustParse(t, routeEntry("request_headers: {set: {X-Api-Key: Bearer}}"), nil), `X-Api-Key: "(secret)"`},
 		"equal":      {old, old, ""},
 	} {
 		got := changesText(diff.Resources(test.from, test.to))

@@ -62,8 +62,8 @@ func TestTCPDiff(t *testing.T) {
 		got = append(got, c.Details...)
 	}
 	want := []string{
-		"host/port: *:1 → *:2", "sni: + x", "on_unhealthy: keep → close", "timeouts: idle none → 1h",
-		"send_proxy_protocol: off → v2",
+		"host/port: *:1 → *:2", "listen: *:1 → *:2", "sni: any → [x]", "note: no longer matches everything that it matched",
+		"on_unhealthy: keep → close", "timeouts: idle 0s → 1h", "send_proxy_protocol: off → v2",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

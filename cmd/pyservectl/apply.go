@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -185,7 +186,7 @@ func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags *apply
 		}
 		response, err := sendDiff(ctx, c, d, 0)
 		for _, change := range response.GetChanges() {
-			if change.GetKind() == "route" && change.GetAction() == operatorv1.ChangeAction_CHANGE_ACTION_REMOVED {
+			if model.IsRouteRemoval(change) {
 				removed = append(removed, change.GetName())
 			}
 		}

@@ -78,7 +78,7 @@ func diffRollout(old, new *model.Resources) []Change {
 	case len(changes) > 0 && changes[0].Action != Removed:
 		changes[0].Details = append(changes[0].Details, details...)
 	default:
-		changes = append(changes, Change{Changed, model.KindRollout, name, details})
+		changes = append(changes, Change{Action: Changed, Kind: model.KindRollout, Name: name, Details: details})
 	}
 	return changes
 }

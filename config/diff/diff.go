@@ -11,6 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // maxDetails limits the details listed per change.
@@ -31,9 +32,14 @@ type Change struct {
 	// Kind is KindListener, KindCertificate, KindACME, KindDNS, KindRollout or KindRoute.
 	Kind model.Kind
 	Name string
-	// Details lists the differences, such as "backends: + 10.0.0.3:8000", without private keys or secrets. It
-	// is empty for a removal.
+	// Details lists the differences, such as "backends: + 10.0.0.3:8000", without private keys or secrets. For
+	// a removal, it only describes what a route matched.
 	Details []string
+	// Narrowed marks a changed route that no longer matches everything that it matched, unless another route now has
+	// exactly its former match.
+	Narrowed bool
+
+	previous *resourcev1.Route // the former version of a changed route
 }
 
 // Resources compares two sets of resources semantically, ignoring order and equivalent notations. A nil argument
@@ -66,22 +72,18 @@ func one[T any](name string, resource *T) map[string]*T {
 // diffKind compares objects of one kind by name. details returns their differences, or describes b if a is
 // nil.
 func diffKind[T any](kind model.Kind, old, new map[string]*T, details func(a, b *T) []string) []Change {
-	return diffNamed(kind, old, new, func(_ string, a, b *T) []string { return details(a, b) })
-}
-
-func diffNamed[T any](kind model.Kind, old, new map[string]*T, details func(name string, a, b *T) []string) []Change {
 	var changes []Change
 	for name, a := range old {
 		b, ok := new[name]
 		if !ok {
 			changes = append(changes, Change{Action: Removed, Kind: kind, Name: name})
-		} else if d := details(name, a, b); len(d) > 0 {
-			changes = append(changes, Change{Changed, kind, name, shorten(d)})
+		} else if d := details(a, b); len(d) > 0 {
+			changes = append(changes, Change{Action: Changed, Kind: kind, Name: name, Details: shorten(d)})
 		}
 	}
 	for name, b := range new {
 		if _, ok := old[name]; !ok {
-			changes = append(changes, Change{Created, kind, name, shorten(details(name, nil, b))})
+			changes = append(changes, Change{Action: Created, Kind: kind, Name: name, Details: shorten(details(nil, b))})
 		}
 	}
 	slices.SortFunc(changes, func(a, b Change) int { return strings.Compare(a.Name, b.Name) })

@@ -5,13 +5,10 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -27,6 +24,12 @@ func sharedDetails(a, b *resourcev1.Pool) (details []string) {
 			details = append(details, checkDetails(a.GetHealthCheck(), b.GetHealthCheck())...)
 		case "tls":
 			details = append(details, tlsDetails(a.GetTls(), b.GetTls())...)
+		case "load_balancing":
+			if a != nil && b != nil && !proto.Equal(a.LoadBalancing, b.LoadBalancing) { // nil stands for the defaults
+				details = append(details, compareSections(o.Name, a.LoadBalancing, b.LoadBalancing)...)
+			} else if a == nil {
+				details = append(details, optionDetails(o, a, b)...)
+			}
 		default:
 			details = append(details, optionDetails(o, a, b)...)
 		}
@@ -116,88 +119,23 @@ func describeBackend(name string, b *resourcev1.Backend) string {
 
 // checkDetails compares health checks. It omits a new route's default check.
 func checkDetails(a, b *resourcev1.HealthCheck) []string {
+	typeOnly := func(c *resourcev1.HealthCheck) *resourcev1.HealthCheck {
+		return &resourcev1.HealthCheck{Type: c.Type}
+	}
+	const none = resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE // the other settings apply only to probes
 	switch {
-	case b == nil:
-		return nil // a route that redirects or responds has no backends to probe
-	case a == nil:
-		if proto.Equal(b, model.DefaultHealthCheck()) {
-			return nil
-		}
-		return []string{"health_check: " + describeCheck(b)}
+	case b == nil: // a route that redirects or responds has no backends to probe
+		return nil
+	case a == nil && proto.Equal(b, model.DefaultHealthCheck()):
+		return nil
+	case a == nil && b.Type == none:
+		return []string{"health_check: {type: none}"}
+	case b.Type == none:
+		a, b = typeOnly(a), typeOnly(b)
+	case a.GetType() == none:
+		a = nil
 	}
-	var details []string
-	compare := func(name, from, to string) {
-		if from != to {
-			details = append(details, "health_check: "+name+" "+cmp.Or(from, "none")+" → "+cmp.Or(to, "none"))
-		}
-	}
-	if a.Type != b.Type {
-		compare("type", checkType(a), checkType(b))
-	}
-	if none := resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE; a.Type == none || b.Type == none {
-		return details // the other settings apply only to probes
-	}
-	compare("path", a.Path, b.Path)
-	compare("port", checkPort(a), checkPort(b))
-	// Format the durations only if they differ, because a cluster may have many identical health checks.
-	if a.Interval.AsDuration() != b.Interval.AsDuration() || a.Timeout.AsDuration() != b.Timeout.AsDuration() {
-		compare("interval", duration(a.Interval), duration(b.Interval))
-		compare("timeout", duration(a.Timeout), duration(b.Timeout))
-	}
-	compare("healthy_threshold", strconv.Itoa(int(a.HealthyThreshold)), strconv.Itoa(int(b.HealthyThreshold)))
-	compare("unhealthy_threshold", strconv.Itoa(int(a.UnhealthyThreshold)), strconv.Itoa(int(b.UnhealthyThreshold)))
-	if !slices.EqualFunc(a.ExpectedStatuses, b.ExpectedStatuses, sameRange) {
-		compare("expected_status", statusText(a.ExpectedStatuses), statusText(b.ExpectedStatuses))
-	}
-	if a.ExpectedBody != b.ExpectedBody { // bypass compare, because Quote truncates
-		details = append(details, "health_check: expected_body "+bodyText(a)+" → "+bodyText(b))
-	}
-	return details
-}
-
-func bodyText(c *resourcev1.HealthCheck) string {
-	if c.ExpectedBody == "" {
-		return "none"
-	}
-	return visible.Quote(c.ExpectedBody)
-}
-
-func sameRange(a, b *resourcev1.StatusRange) bool { return a.First == b.First && a.Last == b.Last }
-
-// describeCheck summarizes a health check, as in "http /healthz every 5s".
-func describeCheck(c *resourcev1.HealthCheck) string {
-	if c.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
-		return "none"
-	}
-	words := []string{checkType(c), c.GetPath(), "every", visible.Duration(c.GetInterval().AsDuration())}
-	if c.GetPort() != 0 {
-		words = append(words, "on port", checkPort(c))
-	}
-	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ")
-}
-
-func checkPort(c *resourcev1.HealthCheck) string {
-	if c.GetPort() == 0 {
-		return ""
-	}
-	return strconv.Itoa(int(c.GetPort()))
-}
-
-func checkType(c *resourcev1.HealthCheck) string {
-	return strings.ToLower(strings.TrimPrefix(c.GetType().String(), "HEALTH_CHECK_TYPE_"))
-}
-
-// statusText formats status ranges in config syntax, as in "200-299,404".
-func statusText(ranges []*resourcev1.StatusRange) string {
-	var parts []string
-	for _, r := range ranges {
-		if r.First == r.Last {
-			parts = append(parts, fmt.Sprint(r.First))
-		} else {
-			parts = append(parts, fmt.Sprintf("%d-%d", r.First, r.Last))
-		}
-	}
-	return strings.Join(parts, ",")
+	return policyDetails("health_check", a, b)
 }
 
 func tlsDetails(a, b *resourcev1.BackendTls) []string {

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -23,31 +23,52 @@ func respondDetails(a, b *resourcev1.Route) []string {
 	return details
 }
 
-// diffRoutes compares routes, pairing them by their match rules rather than by name.
-func diffRoutes(old, new *model.Resources) []Change {
-	before, oldNames := model.IndexRoutes(old.Routes)
-	after, newNames := model.IndexRoutes(new.Routes)
-	moved := movedRegexes(before, after)
-	changes := diffNamed(model.KindRoute, before, after, func(key string, a, b *resourcev1.Route) []string {
-		var details []string
-		if a != nil && oldNames[key] != newNames[key] {
-			details = append(details, "name: "+newNames[key]) // omit the old name: earlier releases put values in names
+// diffRoutes compares routes. It pairs them by name, and the remaining ones by their match.
+func diffRoutes(old, new *model.Resources) (changes []Change) {
+	newByKey, newNames := model.IndexRoutes(new.Routes)
+	previous := make(map[string]*resourcev1.Route, len(old.Routes)) // by new name
+	renamed, rematched := map[string]bool{}, map[string]bool{}
+	for name, route := range old.Routes {
+		key := model.RouteKey(route)
+		switch successor := newNames[key]; {
+		case new.Routes[name] != nil:
+			previous[name], rematched[name] = route, successor != name || route.Tcp != nil
+		case successor != "" && old.Routes[successor] == nil:
+			previous[successor], renamed[successor] = route, true
+		default:
+			c := Change{Action: Removed, Kind: model.KindRoute, Name: name}
+			if name != key { // otherwise the name shows the match
+				c.Details = matchDetails(version{route, old}, version{nil, new})
+			}
+			changes = append(changes, c)
 		}
-		hiddenA, hiddenB, changed := hideSecrets(a, b, old.Secrets, new.Secrets)
-		details = append(details, routeDetails(hiddenA, hiddenB)...)
-		details = append(details, changed...)
-		details = append(details, routePools(old, new, a, b)...)
-		if moved[key] {
+	}
+	moved := movedRegexes(previous, new.Routes)
+	for key, name := range newNames {
+		a, b := version{previous[name], old}, version{newByKey[key], new}
+		c := Change{Action: Changed, Kind: model.KindRoute, Name: name, previous: a.Route}
+		switch {
+		case a.Route == nil:
+			if c.Action = Created; name != key {
+				c.Details = matchDetails(a, b)
+			}
+		case renamed[name]:
+			c.Details = []string{"name: " + name} // omit the old name: earlier releases put values in names
+		case rematched[name]:
+			c.Details = matchDetails(a, b)
+			takenOver := a.Tcp == nil && newByKey[model.RouteKey(a.Route)] != nil
+			if c.Narrowed = c.Details != nil && !takenOver && !covers(b, a); c.Narrowed {
+				c.Details = append(c.Details, "note: no longer matches everything that it matched")
+			}
+		}
+		hiddenA, hiddenB, changed := hideSecrets(a.Route, b.Route, old.Secrets, new.Secrets)
+		details := slices.Concat(routeDetails(hiddenA, hiddenB), changed, routePools(old, new, a.Route, b.Route))
+		if moved[name] {
 			details = append(details, "order: changed among the regular expressions")
 		}
-		return details
-	})
-	for i := range changes {
-		name, ok := newNames[changes[i].Name]
-		if !ok {
-			name = oldNames[changes[i].Name]
+		if c.Details = append(c.Details, shorten(details)...); c.Action == Created || c.Details != nil {
+			changes = append(changes, c)
 		}
-		changes[i].Name = name
 	}
 	slices.SortFunc(changes, func(a, b Change) int { return strings.Compare(a.Name, b.Name) })
 	return changes
@@ -94,28 +115,28 @@ func movedRegexes(old, new map[string]*resourcev1.Route) map[string]bool {
 // policyDetails compares two messages of one type. Either may be a nil pointer.
 func policyDetails(name string, a, b proto.Message) []string {
 	from, to := a.ProtoReflect(), b.ProtoReflect()
+	isSwitch := name == "cache" || name == "compression" // these can be written as true or false
 	switch {
 	case !from.IsValid() && !to.IsValid():
 		return nil
+	case !to.IsValid() && isSwitch:
+		return []string{name + ": false"}
 	case !to.IsValid():
 		return []string{name + ": removed"}
 	case !from.IsValid():
-		return []string{name + ": " + model.FormatMessage(to)}
+		s := section(name, to)
+		if s.isDefault && isSwitch {
+			s.value = "true"
+		}
+		return []string{name + ": " + s.value}
 	case proto.Equal(a, b):
 		return nil
 	}
-	if _, single := a.(*durationpb.Duration); single {
-		return []string{name + ": " + model.FormatMessage(from) + " → " + model.FormatMessage(to)}
-	}
-	var details []string
-	fields := from.Descriptor().Fields()
-	for i := range fields.Len() {
-		f := fields.Get(i)
-		if before, after := model.FormatField(from, f), model.FormatField(to, f); before != after {
-			details = append(details, fmt.Sprintf("%s: %s %s → %s", name, f.Name(), before, after))
-		}
-	}
-	return details
+	return compareSections(name, a, b)
+}
+
+func compareSections(name string, a, b proto.Message) []string {
+	return compare(name+": ", section(name, a.ProtoReflect()), section(name, b.ProtoReflect()))
 }
 
 // routeComparers holds the options that need more than a field-by-field comparison. a is nil for a new route.
@@ -145,10 +166,10 @@ func optionDetails(o *model.Option, a, b proto.Message) []string {
 		return nil
 	}
 	from, to := a.ProtoReflect(), b.ProtoReflect()
-	if o.Field.Message() != nil && !o.Field.IsList() {
+	if isSection(o.Field) {
 		return policyDetails(o.Name, from.Get(o.Field).Message().Interface(), to.Get(o.Field).Message().Interface())
 	}
-	return detail(!from.IsValid(), o.Name, model.FormatField(from, o.Field), model.FormatField(to, o.Field))
+	return detail(!from.IsValid(), o.Name, settingOf(from, o.Field).value, settingOf(to, o.Field).value)
 }
 
 // timeoutDetails describes the changed timeouts, or the non-default timeouts of a new object.
@@ -164,9 +185,9 @@ func timeoutDetails[T interface {
 		switch to := after[i]; {
 		case from == to:
 		case first:
-			details = append(details, "timeouts: "+to.Key+" "+to.Value)
+			details = append(details, "timeouts: "+to.Key+" "+visible.Duration(to.Duration))
 		default:
-			details = append(details, "timeouts: "+to.Key+" "+from.Value+" → "+to.Value)
+			details = append(details, "timeouts: "+to.Key+" "+visible.Duration(from.Duration)+" → "+visible.Duration(to.Duration))
 		}
 	}
 	return details

@@ -7,7 +7,6 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/site"
 	"github.com/pyserve/pyserve/config/visible"
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // maxListedFiles limits the files listed per site and change type.
@@ -15,8 +14,7 @@ const maxListedFiles = 100
 
 // AddFiles appends each route's file changes to the result of [Resources]. manifest returns nil for an
 // unavailable site.
-func AddFiles(changes []Change, old, new *model.Resources, manifest func(site.ID) *site.Manifest) {
-	var before map[string]*resourcev1.Route
+func AddFiles(changes []Change, new *model.Resources, manifest func(site.ID) *site.Manifest) {
 	described := map[[2]site.ID][]string{}
 	for i := range changes {
 		c := &changes[i]
@@ -24,10 +22,7 @@ func AddFiles(changes []Change, old, new *model.Resources, manifest func(site.ID
 		if c.Kind != model.KindRoute || c.Action == Removed || route.GetFiles() == nil {
 			continue
 		}
-		if before == nil {
-			before = model.RoutesByKey(old.Routes)
-		}
-		from := model.SitesOf(before[model.RouteKey(route)])
+		from := model.SitesOf(c.previous)
 		for slot, to := range model.SitesOf(route) {
 			pair := [2]site.ID{from[slot], to}
 			if to == "" || to == from[slot] || slot > 0 && to == model.SitesOf(route)[0] {

@@ -7,13 +7,10 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// tcpDetails compares two versions of a TCP route, except for their pools. a is nil for a new route.
+// tcpDetails compares two versions of a TCP route, except for their matches and pools. a is nil for a new route.
 func tcpDetails(a, b *resourcev1.Route) []string {
 	first, from, to := a == nil, a.GetTcp(), b.GetTcp()
-	listener := func(r *resourcev1.Route) string { return model.WithListeners("", r.GetListeners()) }
 	return slices.Concat(
-		detail(first, "tcp", listener(a), listener(b)),
-		setDetails("sni", from.GetSni(), to.GetSni()),
 		detailUnless(false, first, "ssl", from.GetSsl(), to.GetSsl()),
 		detailUnless("keep", first, "on_unhealthy", model.OnUnhealthy(from), model.OnUnhealthy(to)),
 		timeoutDetails(first, model.TCPTimeoutsOf(from), model.TCPTimeoutsOf(to)),

@@ -18,7 +18,7 @@ var pathMatches = map[resourcev1.PathMatch]string{
 // RouteSummaries returns the routes for the operator API, sorted by name.
 func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 	out := make([]*operatorv1.RouteSummary, 0, len(r.Routes))
-	defaults, listeners := r.defaultListeners(), r.Listeners()
+	defaults, listeners := r.DefaultListeners(), r.Listeners()
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
 		route := r.Routes[name]
 		row := &operatorv1.RouteSummary{
@@ -43,8 +43,8 @@ func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 	return out
 }
 
-// defaultListeners returns the listeners that serve routes with no listeners setting.
-func (r *Resources) defaultListeners() []string {
+// DefaultListeners returns the listeners that serve routes with no listeners setting.
+func (r *Resources) DefaultListeners() []string {
 	names := []string{MainListener}
 	for _, name := range slices.Sorted(maps.Keys(r.FurtherListeners)) {
 		if r.FurtherListeners[name].GetAdditional().GetDefault() {
@@ -67,4 +67,9 @@ func responseText(route *resourcev1.Route) string {
 		return "files " + AppendSites(nil, route)[0].Short()
 	}
 	return ""
+}
+
+// IsRouteRemoval reports whether a change removes or narrows a route.
+func IsRouteRemoval(c *operatorv1.Change) bool {
+	return c.GetNarrowed() || c.GetKind() == string(KindRoute) && c.GetAction() == operatorv1.ChangeAction_CHANGE_ACTION_REMOVED
 }

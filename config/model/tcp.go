@@ -36,7 +36,7 @@ func (t TCPTimeouts) List() []Timeout {
 	if t.Idle > 0 {
 		idle = visible.Duration(t.Idle)
 	}
-	return []Timeout{{Key: "connect", Value: visible.Duration(t.Connect)}, {Key: "idle", Value: idle}}
+	return []Timeout{{"connect", visible.Duration(t.Connect), t.Connect}, {"idle", idle, t.Idle}}
 }
 
 // OnUnhealthy returns the value of a TCP route's on_unhealthy key.

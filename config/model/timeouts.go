@@ -93,8 +93,11 @@ func (t Timeouts) Resource() *resourcev1.Timeouts {
 	return m
 }
 
-// Timeout is a timeout's config key and formatted value.
-type Timeout struct{ Key, Value string }
+// Timeout is a timeout's config key, its description, such as "5s" or "no limit", and its duration.
+type Timeout struct {
+	Key, Value string
+	Duration   time.Duration
+}
 
 // List returns all timeouts.
 func (t Timeouts) List() (all []Timeout) {
@@ -103,7 +106,7 @@ func (t Timeouts) List() (all []Timeout) {
 		if *f.value == 0 && f.key != "keep_alive" {
 			value = "no limit"
 		}
-		all = append(all, Timeout{f.key, value})
+		all = append(all, Timeout{f.key, value, *f.value})
 	}
 	return all
 }
@@ -159,7 +162,7 @@ func (t ClientTimeouts) Resource() *resourcev1.ClientTimeouts {
 // List returns all timeouts.
 func (t ClientTimeouts) List() (all []Timeout) {
 	for _, f := range t.fields(new(resourcev1.ClientTimeouts)) {
-		all = append(all, Timeout{f.key, visible.Duration(*f.value)})
+		all = append(all, Timeout{f.key, visible.Duration(*f.value), *f.value})
 	}
 	return all
 }

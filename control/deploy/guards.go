@@ -65,7 +65,7 @@ func (r *Rollouts) removalRefusal(
 ) string {
 	removed := 0
 	for _, c := range changes {
-		if c.GetKind() == string(model.KindRoute) && c.GetAction() == operatorv1.ChangeAction_CHANGE_ACTION_REMOVED {
+		if model.IsRouteRemoval(c) {
 			removed++
 		}
 	}

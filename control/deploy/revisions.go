@@ -312,10 +312,11 @@ func (r *Revisions) secretsOf(number uint64, route string) (model.Secrets, error
 func changesBetween(current, next *model.Resources, stored *sites.Manager) []*operatorv1.Change {
 	var out []*operatorv1.Change
 	changes := diff.Resources(current, next)
-	diff.AddFiles(changes, current, next, stored.Manifest)
+	diff.AddFiles(changes, next, stored.Manifest)
 	for _, change := range changes {
 		out = append(out, &operatorv1.Change{
 			Action: changeActions[change.Action], Kind: string(change.Kind), Name: change.Name, Details: change.Details,
+			Narrowed: change.Narrowed,
 		})
 	}
 	return out

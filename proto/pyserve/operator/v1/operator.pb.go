@@ -1382,7 +1382,9 @@ type Change struct {
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	// The changes as text, such as "backends: + 10.0.0.3:8000".
-	Details       []string `protobuf:"bytes,4,rep,name=details,proto3" json:"details,omitempty"`
+	Details []string `protobuf:"bytes,4,rep,name=details,proto3" json:"details,omitempty"`
+	// Set for a changed route that no longer matches everything that it matched. It counts as a removal.
+	Narrowed      bool `protobuf:"varint,5,opt,name=narrowed,proto3" json:"narrowed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1443,6 +1445,13 @@ func (x *Change) GetDetails() []string {
 		return x.Details
 	}
 	return nil
+}
+
+func (x *Change) GetNarrowed() bool {
+	if x != nil {
+		return x.Narrowed
+	}
+	return false
 }
 
 type NodeProgress struct {
@@ -6074,12 +6083,13 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04line\x18\x01 \x01(\rR\x04line\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x18\n" +
-	"\awarning\x18\x04 \x01(\bR\awarning\"\x85\x01\n" +
+	"\awarning\x18\x04 \x01(\bR\awarning\"\xa1\x01\n" +
 	"\x06Change\x129\n" +
 	"\x06action\x18\x01 \x01(\x0e2!.pyserve.operator.v1.ChangeActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
-	"\adetails\x18\x04 \x03(\tR\adetails\"l\n" +
+	"\adetails\x18\x04 \x03(\tR\adetails\x12\x1a\n" +
+	"\bnarrowed\x18\x05 \x01(\bR\bnarrowed\"l\n" +
 	"\fNodeProgress\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\x05phase\x18\x02 \x01(\x0e2\x1e.pyserve.operator.v1.NodePhaseR\x05phase\x12\x12\n" +
