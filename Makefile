@@ -35,8 +35,8 @@ package: ## build release archives, packages and checksums for PLATFORMS in bin/
 	VERSION='$(VERSION)' sh cmd/internal/packaging/build $(PLATFORMS)
 
 .PHONY: image
-image: ## build the amd64 and arm64 container image as an OCI layout in bin/image
-	VERSION='$(VERSION)' sh cmd/internal/packaging/build-image amd64 arm64
+image: ## build the container image for the Linux PLATFORMS as an OCI layout in bin/image
+	VERSION='$(VERSION)' sh cmd/internal/packaging/build-image $(patsubst linux/%,%,$(filter linux/%,$(PLATFORMS)))
 
 .PHONY: docs
 docs: $(SITE)/node_modules ## build the manual as a website in bin/docs; needs Node.js
@@ -53,7 +53,7 @@ up: build ## run a local demo cluster; Ctrl-C stops it
 # Property tests try the same examples in every run, so a failure comes from the change. A plain `go test` tries new ones.
 test test-long test-race stress jitter: export RAPID_SEED = 1
 # Profile-guided optimization would compile every package a second time.
-test test-long test-race stress jitter e2e lint generate: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
+test test-long test-race stress jitter e2e test-packages lint generate: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 # Most tests wait more than they compute, so more run at once than two cores suggest. ./e2e takes longest and starts first.
 PARALLEL := -p 4 -parallel 6
 # For the race detector: all packages but the two large parsers, which have no goroutines, and those that test binaries.
@@ -73,6 +73,13 @@ test-long: ## also test earlier releases, network namespaces, the browser, exter
 .PHONY: test-race
 test-race: ## run the short tests with the race detector; needs a C compiler
 	$(GOTEST) $(PARALLEL) -timeout 30m -short -race $(CONCURRENT)
+
+# The three builds have the same compiler flags, so the code is compiled once. They omit the profile, so it is checked separately.
+.PHONY: test-packages
+test-packages: ## send requests through the programs of the .deb, the image and make up; needs root on Debian
+	go tool preprofile -i cmd/pyserve/default.pgo -o /dev/null
+	$(MAKE) build package image PLATFORMS=linux/$$(go env GOARCH)
+	PYSERVE_PACKAGES=1 $(GOTEST) -count=1 -run '^TestPackaged' ./e2e
 
 .PHONY: stress
 stress: ## run the short tests COUNT (6) times in random order, to find flaky tests

@@ -41,7 +41,6 @@ contents:
   # rpm removes only the directories that the package owns.
   - {dst: /etc/pyserve, type: dir, packager: rpm}
   - {dst: /usr/share/doc/pyserve, type: dir, packager: rpm}
-  - {dst: /usr/share/doc/pyserve/examples, type: dir, packager: rpm}
 
 scripts:
   postinstall: cmd/internal/packaging/scripts/postinstall
