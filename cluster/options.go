@@ -28,6 +28,8 @@ type Options struct {
 	// Bind is the UDP and TCP listen address. Port 0 selects a port that is free for both. It is ignored if
 	// Transport is set.
 	Bind string
+	// ExtraBind, if valid, is a second IP address to listen on, with the same port. Packets are sent from Bind.
+	ExtraBind netip.Addr
 	// Advertise is the host or host:port that peers connect to. Missing parts default to Bind. If the host is
 	// a name, gossip starts once it resolves.
 	Advertise string

@@ -97,6 +97,7 @@ func (c *Cluster) startGossip(ctx context.Context, bind, advertise netip.AddrPor
 		Label:     c.options.ClusterID,
 		Keys:      keys,
 		Bind:      bind,
+		ExtraBind: c.options.ExtraBind,
 		Advertise: advertise,
 		Transport: c.options.Transport,
 		Timing:    c.options.Timing,

@@ -47,6 +47,8 @@ type Options struct {
 	// Bind is the UDP and TCP listen address. Port 0 selects a port that is free for both. It is ignored if
 	// Transport is set.
 	Bind netip.AddrPort
+	// ExtraBind, if valid, is a second IP address to listen on, with the same port. Packets are sent from Bind.
+	ExtraBind netip.Addr
 	// Advertise is the address that peers connect to. Port 0 means the listen port. It is ignored if
 	// Transport is set.
 	Advertise netip.AddrPort

@@ -73,17 +73,22 @@ func listen(o Options, logger *log.Logger) (*memberlist.NetTransport, error) {
 	if o.Bind.Port() == 0 {
 		tries = portTries
 	}
+	addresses, description := []string{o.Bind.Addr().String()}, o.Bind.String()
+	if o.ExtraBind.IsValid() {
+		addresses = append(addresses, o.ExtraBind.String())
+		description += " and " + netip.AddrPortFrom(o.ExtraBind, o.Bind.Port()).String()
+	}
 	var failure error
 	for range tries {
 		sockets, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
-			BindAddrs: []string{o.Bind.Addr().String()},
+			BindAddrs: addresses,
 			BindPort:  int(o.Bind.Port()),
 			Logger:    logger,
 		})
 		if err == nil {
 			return sockets, nil
 		}
-		failure = fmt.Errorf("cannot listen on %s: %s", o.Bind, listenReason(err))
+		failure = fmt.Errorf("cannot listen on %s: %s", description, listenReason(err))
 	}
 	return nil, failure
 }

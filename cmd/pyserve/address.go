@@ -3,10 +3,12 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // advertised is the value of an --advertise flag: HOST or HOST:PORT. The port defaults to the listener's
@@ -117,18 +119,58 @@ func raftAdvertise(flag, bind, host string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// localAddressFor returns the source address of connections to a control node, without sending anything. It
-// falls back to an interface address if the name does not resolve.
-func localAddressFor(control string) string {
-	conn, err := net.Dial("udp", control)
-	if err != nil {
-		if address, err := reachableAddress(net.IPv4zero); err == nil {
-			return address
-		}
-		return "127.0.0.1"
+// deriveGossipBind returns the addresses to listen on if --gossip is unset: host, with the port of the default
+// address loopback, and loopback's IP as well. It returns only loopback if host is a loopback address or cannot be bound.
+func deriveGossipBind(loopback, host string, logger *slog.Logger) (bind string, extra netip.Addr) {
+	ip := net.ParseIP(host)
+	if ip.IsLoopback() {
+		return loopback, extra
 	}
-	defer conn.Close()
-	return conn.LocalAddr().(*net.UDPAddr).IP.String()
+	local := netip.MustParseAddrPort(loopback)
+	bind = net.JoinHostPort(host, strconv.Itoa(int(local.Port())))
+	if err := checkTCPAndUDP(bind); err != nil {
+		logger.Warn("cannot bind the derived gossip address; other machines will not share health and limits with "+
+			"this one until you set --gossip", "using", loopback, "error", err)
+		return loopback, extra
+	}
+	if !ip.IsUnspecified() {
+		extra = local.Addr()
+	}
+	return bind, extra
+}
+
+func checkTCPAndUDP(address string) error {
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	conn, err := net.ListenPacket("udp", address)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// localAddressFor returns the source address of connections to the control nodes, without sending anything. It
+// prefers a non-loopback address, and falls back to an interface address if no name resolves.
+func localAddressFor(controls []string) (address string) {
+	for _, control := range controls {
+		conn, err := net.DialTimeout("udp", control, 2*time.Second) // bounds the DNS lookup
+		if err != nil {
+			continue
+		}
+		ip := conn.LocalAddr().(*net.UDPAddr).IP
+		conn.Close()
+		if !ip.IsLoopback() {
+			return ip.String()
+		}
+		address = cmp.Or(address, ip.String())
+	}
+	if address == "" {
+		address, _ = reachableAddress(net.IPv4zero)
+	}
+	return cmp.Or(address, "127.0.0.1")
 }
 
 func checkPublicAddresses(addresses []string) error {

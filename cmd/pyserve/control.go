@@ -32,6 +32,8 @@ type controlOptions struct {
 	forgetAfter                                                            time.Duration
 	sources                                                                sourceOptions
 
+	deriveGossip bool // whether --gossip is unset
+
 	// localDashboard lifts the restrictions on the unauthenticated dashboard, but accepts only requests with a
 	// loopback Host header.
 	localDashboard bool
@@ -61,12 +63,12 @@ it.
 the survivors reject changes; this flag makes one survivor the only control node. Data that was not
 replicated to it is lost. Never restart the other control nodes with their old data.`,
 		Example: `  pyserve control
-  pyserve control --listen 10.0.0.1:7400 --gossip 10.0.0.1:7402 --raft 10.0.0.1:7403 --data-dir /var/lib/pyserve
-  pyserve control --listen 10.0.0.2:7400 --gossip 10.0.0.2:7402 --raft 10.0.0.2:7403 --data-dir /var/lib/pyserve \
+  pyserve control --listen 10.0.0.1:7400 --raft 10.0.0.1:7403 --data-dir /var/lib/pyserve
+  pyserve control --listen 10.0.0.2:7400 --raft 10.0.0.2:7403 --data-dir /var/lib/pyserve \
     --join 10.0.0.1:7400 --token-file control-token
-  pyserve control --listen 0.0.0.0:7400 --gossip 0.0.0.0:7402 --raft 0.0.0.0:7403 \
+  pyserve control --listen 0.0.0.0:7400 --raft 0.0.0.0:7403 \
     --advertise host1.example:17400 --advertise-gossip host1.example:17402 --advertise-raft host1.example:17403  # mapped ports
-  pyserve control --listen 0.0.0.0:7400 --gossip 0.0.0.0:7402 --raft 0.0.0.0:7403 --advertise "$(hostname -f)" \
+  pyserve control --listen 0.0.0.0:7400 --raft 0.0.0.0:7403 --advertise "$(hostname -f)" \
     --join c0.example:7400,c1.example:7400,c2.example:7400 --bootstrap-expect 3 \
     --control-token-file control-secret --join-token-file join-secret`,
 		Args: cobra.NoArgs,
@@ -79,6 +81,7 @@ replicated to it is lost. Never restart the other control nodes with their old d
 				return fmt.Errorf("--forget-after must be positive, not %s; to keep disconnected nodes listed, use "+
 					"a long duration such as 8760h", o.forgetAfter)
 			}
+			o.deriveGossip = !cmd.Flags().Changed("gossip")
 			return runControl(cmd.Context(), o, logger)
 		},
 	}
@@ -92,7 +95,8 @@ replicated to it is lost. Never restart the other control nodes with their old d
 	f.StringVar(&o.dashboard, "dashboard", dashboardLogin,
 		"dashboard access: login (through pyservectl dashboard) or open (also on --admin, without authentication)")
 	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
-	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7402", "gossip address, UDP and TCP")
+	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7402",
+		"gossip address, UDP and TCP; if unset, gossip also listens on the host of --listen")
 	f.StringVar(&o.raft, "raft", "127.0.0.1:7403", "replication address; used only with more than one control node")
 	f.StringVar(&o.advertise, "advertise", "",
 		"HOST or HOST:PORT to advertise to nodes and other control nodes (default: the --listen address)")

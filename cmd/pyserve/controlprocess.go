@@ -1,12 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"time"
@@ -76,7 +78,7 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 	if err := p.openControl(ctx, o, host, peers, gossip, logger); err != nil {
 		return nil, err
 	}
-	if err := p.startGossip(o, host, logger); err != nil {
+	if err := p.startGossip(o, host, grpcListener.Addr().(*net.TCPAddr).IP, logger); err != nil {
 		return nil, err
 	}
 	if err := gossip.connect(p.cluster); err != nil {
@@ -187,7 +189,8 @@ func exitOnDiskHang(err error, logger *slog.Logger) {
 	os.Exit(exitFailure)
 }
 
-func (p *controlProcess) startGossip(o controlOptions, host string, logger *slog.Logger) (err error) {
+// startGossip joins gossip. host is the advertised host, and listening the IP address of --listen.
+func (p *controlProcess) startGossip(o controlOptions, host string, listening net.IP, logger *slog.Logger) (err error) {
 	own, err := p.control.Gossip()
 	if err != nil {
 		return err
@@ -196,8 +199,15 @@ func (p *controlProcess) startGossip(o controlOptions, host string, logger *slog
 	if err != nil {
 		return err
 	}
+	bind, extra := o.gossip, netip.Addr{}
+	if o.deriveGossip {
+		if bind, extra = deriveGossipBind(o.gossip, listening.String(), logger); bind != o.gossip {
+			advertise = cmp.Or(advertise, host)
+		}
+	}
 	p.cluster, err = cluster.New(cluster.Options{
-		Name: o.name, Role: cluster.RoleControl, ClusterID: own.ClusterID, Bind: o.gossip, Advertise: advertise, Logger: logger,
+		Name: o.name, Role: cluster.RoleControl, ClusterID: own.ClusterID, Logger: logger,
+		Bind: bind, ExtraBind: extra, Advertise: advertise,
 		Keys: own.Keys, Key: own.Signer, Issuers: own.Issuers, Voucher: own.Voucher,
 		RememberFile: filepath.Join(o.dataDir, "peers.json"),
 	})

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -40,7 +41,10 @@ type membership struct {
 	cancel     context.CancelFunc
 	clusterID  string
 	publishing sync.WaitGroup
-	abandoned  bool // whether a successor process has taken over the membership
+	abandoned  bool            // whether a successor process has taken over the membership
+	identity   *agent.Identity // the latest argument of start
+	bind       string          // the address that cluster listens on
+	onLoopback bool            // whether to keep the predecessor's loopback address until moveFromLoopback
 }
 
 // joinDelay is how long a node waits for a control node before joining gossip with its stored keys, since stale
@@ -51,15 +55,21 @@ const joinDelay = 500 * time.Millisecond
 func (m *membership) start(id *agent.Identity) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.identity = id
 	if m.cluster != nil || m.abandoned || len(id.GossipKeys) == 0 {
 		return nil
 	}
-	advertise, err := gossipAdvertise(m.options.advertiseGossip, m.options.gossip, localAddressFor(m.options.controls[0]))
+	host := localAddressFor(m.options.controls)
+	bind, extra := m.options.gossip, netip.Addr{}
+	if m.options.deriveGossip && !m.onLoopback {
+		bind, extra = deriveGossipBind(bind, host, m.logger)
+	}
+	advertise, err := gossipAdvertise(m.options.advertiseGossip, bind, host)
 	if err != nil {
 		return err
 	}
 	c, err := cluster.New(cluster.Options{
-		Name: id.Name, Role: cluster.RoleNode, ClusterID: id.ClusterID, Bind: m.options.gossip, Advertise: advertise,
+		Name: id.Name, Role: cluster.RoleNode, ClusterID: id.ClusterID, Bind: bind, ExtraBind: extra, Advertise: advertise,
 		Keys: id.GossipKeys, Key: id.Signer(), Issuers: id.ReleaseKeys(), Seeds: append(m.options.join,
 			id.GossipSeeds...), Logger: m.logger,
 		RememberFile: filepath.Join(m.options.dataDir, "peers.json"), HandleTLS: m.acceptTLS,
@@ -73,26 +83,67 @@ func (m *membership) start(id *agent.Identity) error {
 		return fmt.Errorf("--gossip: %w", err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	m.cluster, m.cancel, m.clusterID = c, cancel, id.ClusterID
+	m.cluster, m.cancel, m.clusterID, m.bind = c, cancel, id.ClusterID, bind
 	m.spareCapacity.Store(math.MaxInt64)
 	m.publishing.Go(func() { m.publishFacts(ctx, c) })
 	return nil
 }
 
+// logFailure logs an error from start, unless it repeats the previous error.
+func (m *membership) logFailure(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.failure != err.Error() {
+		m.failure = err.Error()
+		m.logger.Error("cannot join gossip; retrying on the next connection to a control node", "error", err)
+	}
+}
+
+// moveDelay is the time for a node to rejoin gossip after an in-place upgrade, before it changes its address.
+const moveDelay = 3 * time.Second
+
+// moveFromLoopback switches to the derived gossip address if the predecessor used only loopback. The node must
+// leave under its old address first: members on this machine can still reach it there, so they would never
+// accept the new one.
+func (m *membership) moveFromLoopback(ctx context.Context) {
+	if !m.onLoopback || net.ParseIP(localAddressFor(m.options.controls)).IsLoopback() {
+		return
+	}
+	select {
+	case <-time.After(moveDelay):
+	case <-ctx.Done():
+		return
+	}
+	c := m.joined()
+	if c != nil {
+		m.leave(c)
+	}
+	m.mu.Lock()
+	m.onLoopback = false
+	id, restart := m.identity, c != nil && m.cluster == c // not after suspend
+	if restart {
+		m.cluster = nil
+	}
+	m.mu.Unlock()
+	if !restart {
+		return
+	}
+	if err := m.start(id); err != nil {
+		m.logFailure(err)
+	}
+}
+
 // updateIdentity applies keys, seeds and voucher from a control node, and starts gossip if necessary.
 func (m *membership) updateIdentity(id *agent.Identity) error {
 	m.node.SetSharedSecrets(id.GossipKeys)
-	if m.joined() != nil && m.clusterID != id.ClusterID {
+	m.mu.Lock()
+	foreign := m.clusterID != id.ClusterID
+	m.mu.Unlock()
+	if foreign && m.joined() != nil {
 		m.suspend() // the node has joined another cluster
 	}
 	if err := m.start(id); err != nil {
-		m.mu.Lock()
-		isNew := m.failure != err.Error()
-		m.failure = err.Error()
-		m.mu.Unlock()
-		if isNew {
-			m.logger.Error("cannot join gossip; retrying on the next connection to a control node", "error", err)
-		}
+		m.logFailure(err)
 		return nil // without gossip the keys are not in use
 	}
 	m.mu.Lock()
@@ -287,13 +338,16 @@ func (m *membership) stop(context.Context) error {
 	m.mu.Lock()
 	c := m.cluster
 	m.mu.Unlock()
-	if c == nil {
-		return nil
+	if c != nil {
+		m.leave(c)
 	}
+	return nil
+}
+
+func (m *membership) leave(c *cluster.Cluster) {
 	m.cancel()
 	m.publishing.Wait()
 	leaveGossip(c, m.logger)
-	return nil
 }
 
 // boundAddress returns the host:port that gossip listens on, or "" if the node has not joined.
@@ -302,7 +356,9 @@ func (m *membership) boundAddress() string {
 	if c == nil {
 		return ""
 	}
-	host, port, _ := net.SplitHostPort(m.options.gossip) // validated by start
+	m.mu.Lock()
+	host, port, _ := net.SplitHostPort(m.bind) // validated by start
+	m.mu.Unlock()
 	if port == "0" {
 		_, port, _ = net.SplitHostPort(c.Address())
 	}

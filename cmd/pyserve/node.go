@@ -38,6 +38,7 @@ type nodeOptions struct {
 	handoverTimeout                                 time.Duration
 	docker                                          string
 	sources                                         sourceOptions // used only with --config
+	deriveGossip                                    bool          // whether --gossip is unset
 	// ownPort returns the address for an additional listener that --listen does not specify. Only pyserve up
 	// sets it.
 	ownPort func(listener string) string
@@ -64,7 +65,7 @@ SIGUSR2 upgrades the node in place. It starts the executable now installed at th
 takes over the listeners and all non-TLS WebSockets. The old process finishes its in-flight requests
 and keeps the remaining WebSockets until they close or --handover-timeout expires.`,
 		Example: `  pyserve node --token-file ./data/control/join-token
-  pyserve node --control 10.0.0.1:7400 --token-file join-token --name edge-1 --gossip 10.0.0.11:7946
+  pyserve node --control 10.0.0.1:7400 --token-file join-token --name edge-1
 
   # Behind NAT, or in Docker with -p 17946:7946 -p 17946:7946/udp
   pyserve node --control 10.0.0.1:7400 --token-file join-token --gossip 0.0.0.0:7946 \
@@ -90,6 +91,7 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			if o.activated, err = o.predecessor.ActivatedSockets(); err != nil {
 				return err
 			}
+			o.deriveGossip = !cmd.Flags().Changed("gossip")
 			o.token = os.Getenv("PYSERVE_JOIN_TOKEN")
 			if o.config.isSet() {
 				return runStandalone(cmd.Context(), o, logger)
@@ -109,7 +111,8 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 		"NAME=HOST:PORT for another listener or a TCP route; repeatable or comma-separated")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7410", "HTTP address for metrics and health")
 	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
-	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7946", "gossip address, UDP and TCP")
+	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7946",
+		"gossip address, UDP and TCP; if unset, gossip also listens on the local address that reaches --control")
 	f.StringVar(&o.advertiseGossip, "advertise-gossip", "",
 		"HOST or HOST:PORT to advertise for gossip, behind NAT or a port mapping (default: the --gossip address)")
 	f.StringSliceVar(&o.publicAddresses, "public-address", nil, "comma-separated IP addresses for server.dns to "+

@@ -132,7 +132,11 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 	}
 	registry := admin.NewRegistry()
 	m := &membership{options: o, logger: logger}
-	m.options.gossip = cmp.Or(o.predecessor.GossipAddress(), o.gossip)
+	if inherited := o.predecessor.GossipAddress(); o.deriveGossip {
+		m.onLoopback = inherited == o.gossip
+	} else {
+		m.options.gossip = cmp.Or(inherited, o.gossip)
+	}
 	if err := p.openNode(o, registry, m, logger); err != nil {
 		return nil, err
 	}
@@ -158,7 +162,7 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 	if corruption != nil && p.node.Applied() == nil {
 		return nil, corruption
 	}
-	if err := p.replacePredecessor(o, id, m, logger); err != nil {
+	if err := p.replacePredecessor(o, id, m); err != nil {
 		return nil, err
 	}
 	p.membership = m
@@ -190,7 +194,7 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 }
 
 // replacePredecessor takes over from the old process, if any, and joins gossip.
-func (p *nodeProcess) replacePredecessor(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) error {
+func (p *nodeProcess) replacePredecessor(o nodeOptions, id *agent.Identity, m *membership) error {
 	if err := o.predecessor.TakeOver(p.node); err != nil {
 		return err
 	}
@@ -200,8 +204,9 @@ func (p *nodeProcess) replacePredecessor(o nodeOptions, id *agent.Identity, m *m
 		if o.predecessor == nil {
 			return err
 		}
-		logger.Error("cannot join gossip; retrying on the next connection to a control node", "error", err)
+		m.logFailure(err)
 	}
+	p.undo.Add(daemon.RunInBackground(m.moveFromLoopback))
 	return nil
 }
 
