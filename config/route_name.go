@@ -56,7 +56,7 @@ func (r matchDecoder) routeName(v value) (string, bool) {
 		r.Errorf(v, "%s is not a valid name: expected a name such as shop", quote(name))
 	case strings.HasSuffix(name, "]"):
 		r.Errorf(v, `%s ends with "]", which is reserved for generated names: use a different name`, quote(name))
-	case name == "none":
+	case name == model.NoRoute:
 		r.Errorf(v, `"none" is reserved for unmatched requests: use a different name`)
 	default:
 		return name, true

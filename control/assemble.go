@@ -58,7 +58,7 @@ func (c *Control) assemble(started time.Time) {
 		Name: o.Name, Store: c.store, Fleet: c.fleet, Leadership: c.Leadership, Announcer: c.announcer, Presence: c.presence,
 		Revisions: c.Revisions, Waves: c.Waves, Members: o.Members, Controls: o.Controls,
 		Notes: func() []string { return append(c.certNotes(), c.Catalog.Notes()...) }, StaleSources: c.Catalog.Stale,
-		ClusterName: c.ClusterName.Get,
+		ClusterName: c.ClusterName.Get, Problems: c.monitor.Latest,
 	})
 }
 

@@ -38,6 +38,7 @@ import (
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/problems"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/store"
@@ -150,7 +151,7 @@ type Control struct {
 	Status       *status.Status   // node and control node status
 	Backends     *status.Backends
 	Commands     nodes.Commands
-	Traffic      *traffic.Poller // rates and their history; the caller runs it
+	Traffic      *traffic.Poller // rates and their history; see Observe
 
 	Leadership *replication.Leadership // leader state
 	Replicas   *replication.Replicas   // streams between control nodes
@@ -177,6 +178,7 @@ type Control struct {
 	presence     *nodes.Presence
 	dnsPublisher *certs.DNSPublisher
 	rolloutLock  *replication.Lock
+	monitor      problems.Monitor
 
 	stopLoops context.CancelFunc
 	loops     sync.WaitGroup

@@ -36,7 +36,7 @@ func TestListFailuresHasTheNewestOfAllNodes(t *testing.T) {
 		}
 		return strings.Join(out, ", ")
 	}
-	m := c.Commands.ListFailures(t.Context(), 4)
+	m := c.Commands.ListFailures(t.Context(), &operatorv1.ListFailuresRequest{Limit: 4}, "")
 	if got, want := names(m.GetFailed()), "n1 9, n2 8, n2 7, n1 6"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}

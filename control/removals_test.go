@@ -7,8 +7,9 @@ import (
 )
 
 func TestNarrowedRouteCountsAsRemoved(t *testing.T) {
-	config := func(path string) string {
-		return "server: {rollout: {max_removed_percent: 0}, reverse_proxy: [{name: api, path: " + path + "}]}"
+	config := func(path string) Document {
+		text := "server: {rollout: {max_removed_percent: 0}, reverse_proxy: [{name: api, respond: {}, path: " + path + "}]}"
+		return Document{Data: []byte(text)}
 	}
 	c := start(t, optionsFor(t.TempDir()))
 	mustApply(t, c, config("/api/v1"))

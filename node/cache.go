@@ -24,7 +24,6 @@ func (g *Generation) configureCache() {
 	g.node.proxy.Cache().Configure(int64(g.cacheBytes), routes)
 }
 
-// Purge applies an operator's purges. When it returns, the selected responses are no longer served.
-func (n *Node) Purge(purges ...*fleetv1.Purge) {
-	n.proxy.Cache().Purge(purges...)
-}
+// Purge applies an operator's purges, and returns the number of responses that each removed. When it returns, the
+// selected responses are no longer served.
+func (n *Node) Purge(purges ...*fleetv1.Purge) []uint64 { return n.proxy.Cache().Purge(purges...) }

@@ -29,7 +29,7 @@ func (n *Node) Execute(command *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		record := &fleetv1.FailureRecord{Request: n.FailedRequest(command.GetFailedRequest())}
 		return &fleetv1.NodeResult{Id: command.GetId(), Failure: record}
 	case command.GetLatestFailures() != 0:
-		return &fleetv1.NodeResult{Id: command.GetId(), Failure: n.latestFailures(int(command.GetLatestFailures()))}
+		return &fleetv1.NodeResult{Id: command.GetId(), Failure: n.latestFailures(command)}
 	case command.GetEndpointQuery() != nil:
 		return &fleetv1.NodeResult{Id: command.GetId(), EndpointProgress: n.EndpointProgress(command.GetEndpointQuery())}
 	case command.GetBackend() != "":

@@ -1,6 +1,9 @@
 package node
 
 import (
+	"math"
+	"strings"
+
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -20,18 +23,21 @@ func (n *Node) FailedRequest(id string) *fleetv1.FailedRequest {
 	return nil
 }
 
-// latestFailures returns this node's most recent failed requests: up to limit client errors and up to limit
-// other failures.
-func (n *Node) latestFailures(limit int) *fleetv1.FailureRecord {
-	clientErrors, others := n.proxy.LatestFailures(min(limit, maxLatestFailures))
-	m := &fleetv1.FailureRecord{}
-	for _, r := range others {
-		m.Failed = append(m.Failed, failedRequest(r))
+// latestFailures returns this node's most recent failed requests that a query selects: up to its limit of client
+// errors, and as many other failures.
+func (n *Node) latestFailures(q *fleetv1.NodeCommand) *fleetv1.FailureRecord {
+	selected := func(all []*failurelog.Request) (out []*fleetv1.FailedRequest) {
+		for _, r := range all {
+			if len(out) < min(int(q.GetLatestFailures()), maxLatestFailures) &&
+				(q.GetFailureRoute() == "" || r.Route == q.GetFailureRoute()) &&
+				strings.HasPrefix(r.Route, q.GetFailureRoutePrefix()) {
+				out = append(out, failedRequest(r))
+			}
+		}
+		return out
 	}
-	for _, r := range clientErrors {
-		m.Refused = append(m.Refused, failedRequest(r))
-	}
-	return m
+	clientErrors, others := n.proxy.LatestFailures(math.MaxInt)
+	return &fleetv1.FailureRecord{Failed: selected(others), Refused: selected(clientErrors)}
 }
 
 func failedRequest(r *failurelog.Request) *fleetv1.FailedRequest {

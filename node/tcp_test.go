@@ -176,7 +176,7 @@ func TestTCPNeverFailsOpen(t *testing.T) {
 	wantLine(t, closing, "", "closed")
 	wantLine(t, kept, "ping\n", "ping")
 	wantLine(t, n.dial("keep"), "", "closed")
-	if got := n.latestFailures(1).GetFailed()[0]; got.GetRoute() != "keep" || got.GetSentence() != "No endpoint is healthy." {
+	if got := n.latestFailures(&fleetv1.NodeCommand{LatestFailures: 1}).GetFailed()[0]; got.GetRoute() != "keep" || got.GetSentence() != "No endpoint is healthy." {
 		t.Errorf("the latest failure is %v, want no healthy endpoint", got)
 	}
 }

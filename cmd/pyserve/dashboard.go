@@ -11,9 +11,9 @@ import (
 	"github.com/pyserve/pyserve/control/api"
 )
 
-// startDashboard starts recording traffic, and returns the handler for the admin server's root path.
+// startDashboard starts recording traffic and problems, and returns the handler for the admin server's root path.
 func (p *controlProcess) startDashboard(o controlOptions, peers *api.Peers, logger *slog.Logger) (http.Handler, error) {
-	p.runUntilStop(p.control.Traffic.Run)
+	p.runUntilStop(p.control.Observe)
 	if o.dashboard != dashboardOpen {
 		return dashboard.Login(), nil
 	}

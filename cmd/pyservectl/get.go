@@ -20,7 +20,7 @@ type getter func(ctx context.Context, f output.Format, c *client.Conn, names []s
 
 func newGetCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "get config|routes|backends|services|certificates|nodes|controls|listeners|teams",
+		Use:   "get config|routes|backends|services|certificates|nodes|controls|listeners|teams|failures",
 		Short: "Show the active config and its objects",
 		Example: `  pyservectl get config > running.yaml
   pyservectl get backends -w
@@ -29,10 +29,10 @@ func newGetCommand(s *settings) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return errors.New("get requires a subcommand: " +
-				"config, routes, backends, services, certificates, nodes, controls, teams or listeners")
+				"config, routes, backends, services, certificates, nodes, controls, teams, listeners or failures")
 		},
 	}
-	cmd.AddCommand(newGetConfigCommand(s))
+	cmd.AddCommand(newGetConfigCommand(s), newGetFailuresCommand(s))
 	allNodes := false
 	nodes := func(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
 		return report.GetNodes(ctx, f, c, names, allNodes)
@@ -80,6 +80,30 @@ func newGetConfigCommand(s *settings) *cobra.Command {
 	})
 	cmd.Flags().Uint64Var(&revision, "revision", 0, "revision to print (default: the active revision)")
 	s.completeFlag(cmd, "revision", revisions)
+	return cmd
+}
+
+func newGetFailuresCommand(s *settings) *cobra.Command {
+	route, limit := "", uint32(0)
+	cmd := &cobra.Command{
+		Use:   "failures",
+		Short: "Show the latest failed requests",
+		Long: `Show the latest failed requests of all nodes, newest first: server-side failures, and requests that
+the proxy rejected, such as those without a route. "pyservectl why ID" shows the details of one.`,
+		Example: `  pyservectl get failures
+  pyservectl get failures --route api -o json
+  pyservectl get failures --route none`,
+		Args: cobra.NoArgs,
+	}
+	s.runGetter(cmd, func(ctx context.Context, _ output.Format, c *client.Conn, _ []string) (output.View, error) {
+		if limit < 1 || limit > 100 {
+			return output.View{}, errors.New("--limit must be between 1 and 100")
+		}
+		return report.GetFailures(ctx, c, route, limit)
+	})
+	cmd.Flags().StringVar(&route, "route", "", "show only the route with this `NAME`, or with none, requests without a route")
+	cmd.Flags().Uint32Var(&limit, "limit", 50, "maximum number of server-side failures, and of rejected requests")
+	s.completeFlag(cmd, "route", routeNames)
 	return cmd
 }
 

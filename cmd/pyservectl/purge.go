@@ -23,7 +23,7 @@ func newPurgeCommand(s *settings) *cobra.Command {
 		Use: "purge [URL...]", ValidArgsFunction: cobra.NoFileCompletions,
 		Short: "Remove cached responses from every node",
 		Long: `Remove cached responses from every node. The command returns when every connected node has confirmed.
-A disconnected node applies the purge when it reconnects.
+A disconnected node applies the purge when it reconnects. The count includes each node's copy.
 
 A URL selects all variants of that URL, regardless of scheme and port. A path selects it on every
 host. URLs, --prefix and --tag can be combined, and --route limits them to a route. By itself,
@@ -66,6 +66,10 @@ Exit code 1 means that a route does not exist, or that not every connected node 
 						output.Printable(strings.Join(away, ", ")))
 				}
 				value := map[string]any{"purged": err == nil, "disconnected": output.OrEmpty(m.GetDisconnected())}
+				value["removed"], value["counted_nodes"] = m.GetRemoved(), m.GetCountedNodes()
+				if err == nil && !s.output.Structured() {
+					fmt.Fprint(cmd.OutOrStdout(), describeRemoved(m))
+				}
 				return s.printDelivery(cmd, value, []string{"purged"}, m.GetDelivery(), err)
 			})
 		},
@@ -76,4 +80,16 @@ Exit code 1 means that a route does not exist, or that not every connected node 
 	f.StringArrayVar(&routes, "route", nil, "purge only the route with this `NAME`; can be repeated")
 	f.BoolVar(&request.All, "all", false, "purge everything")
 	return cmd
+}
+
+// describeRemoved returns a line that says how many responses were removed, or "" if no node reported that.
+func describeRemoved(m *operatorv1.PurgeResponse) string {
+	switch count := output.Count(int(m.GetRemoved()), "response"); {
+	case m.GetCountedNodes() == 0:
+		return ""
+	case m.GetCountedNodes() < m.GetDelivery().GetNodes():
+		return "removed at least " + count + "; not all nodes reported a count\n"
+	default:
+		return "removed " + count + "\n"
+	}
 }

@@ -17,11 +17,11 @@ func newStatusCommand(s *settings) *cobra.Command {
 		Use:   "status",
 		Short: "Show the state of each node and the cluster's problems",
 		Long: `Show the state of each node, as reported by the control node and gossip, and the cluster's problems:
-no leader, a failed or expiring certificate, a route without a healthy backend, or a route in
-maintenance.
+for example failing or unmatched requests, a route without a healthy backend, an expiring certificate
+or broken gossip. Notices, such as a rise in latency, may be intended.
 
 The exit code is 0 if the cluster has converged, meaning that every node serves the active revision,
-and 1 otherwise. With --strict, any problem also results in exit code 1.
+and 1 otherwise. With --strict, any problem, but no notice, also results in exit code 1.
 
 Nodes that have been disconnected for longer than the control node's --forget-after, by default an
 hour, are shown only with --all. They can reconnect at any time.`,

@@ -16,8 +16,8 @@ import (
 func newWhyCommand(s *settings) *cobra.Command {
 	request := &operatorv1.ExplainBackendRequest{}
 	cmd := &cobra.Command{
-		Use: "why REQUEST_ID|BACKEND", ValidArgsFunction: s.completeOne(backendAddresses),
-		Short: "Show why a request failed, or why a backend is healthy or unhealthy",
+		Use: "why REQUEST_ID|BACKEND|ROUTE|URL", ValidArgsFunction: s.completeOne(backendAddresses),
+		Short: "Show why a request or a route fails, or why a backend is healthy or unhealthy",
 		Long: `With REQUEST_ID, show why a request failed: its route, the backend and duration of each attempt, the
 cause and the relevant setting. The ID appears in the proxy's error responses, in X-Request-ID and
 in the access log. Each node keeps its last 1,000 failed requests, without header values, queries or
@@ -25,10 +25,14 @@ bodies.
 
 With BACKEND, a backend or endpoint from "get backends", show one node's view of the backend's health:
 when it last changed, which nodes probe it, what each last reported and which reports counted. A
-backend with several health checks is shown once per check.
+backend with several health checks is shown once per check. Its error rate covers all nodes.
 
-Exit code 1 means that no node has a record of the request, or that no route has this backend.`,
+With ROUTE, or a URL that it serves, show the route's traffic, errors, latency, problems, endpoints
+and latest failed requests. A request ID or backend with the same spelling takes precedence.
+
+Exit code 1 means that there is no such request, backend or route.`,
 		Example: `  pyservectl why 01d4d24dafbb51723b77a4d3710e1532
+  pyservectl why https://shop.example.com/cart
   pyservectl why 10.0.0.1:8000
   pyservectl why api.internal:443 --node n1 -o json`,
 		Args: cobra.ExactArgs(1),

@@ -12,6 +12,12 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
+// Covers reports whether the route named wide in one config matches everything that the route named narrow in another
+// config matches. Both routes must exist.
+func Covers(one *model.Resources, wide string, other *model.Resources, narrow string) bool {
+	return covers(version{one.Routes[wide], one}, version{other.Routes[narrow], other})
+}
+
 // covers reports whether wide matches every request or connection that narrow matches. It ignores other routes,
 // and therefore priorities.
 func covers(wide, narrow version) bool {

@@ -73,3 +73,6 @@ func responseText(route *resourcev1.Route) string {
 func IsRouteRemoval(c *operatorv1.Change) bool {
 	return c.GetNarrowed() || c.GetKind() == string(KindRoute) && c.GetAction() == operatorv1.ChangeAction_CHANGE_ACTION_REMOVED
 }
+
+// NoRoute is the route name under which requests without a route are counted and recorded. No route can have it.
+const NoRoute = "none"

@@ -49,7 +49,7 @@ func Nearest(word string, candidates []string) string {
 	word = Fold(word)
 	best, bestDistance := "", max(1, min(3, len(word)/3))+1
 	for _, candidate := range candidates {
-		if d := distance(word, Fold(candidate)); d < bestDistance {
+		if d := Distance(word, Fold(candidate)); d < bestDistance {
 			best, bestDistance = candidate, d
 		}
 	}
@@ -63,7 +63,7 @@ func Closest(word string, candidates []string, n int) []string {
 	parts := strings.FieldsFunc(word, func(c rune) bool { return c < 'a' || c > 'z' })
 	score := func(candidate string) float64 {
 		a, b := Fold(word), Fold(candidate)
-		d := float64(distance(a, b)) / float64(max(len(a), len(b), 1))
+		d := float64(Distance(a, b)) / float64(max(len(a), len(b), 1))
 		for _, part := range parts {
 			if len(part) >= 3 && strings.Contains(b, strings.TrimSuffix(part, "s")) {
 				d--
@@ -85,8 +85,8 @@ func Fold(word string) string {
 	}, strings.ToLower(word))
 }
 
-// distance returns the optimal string alignment distance between a and b.
-func distance(a, b string) int {
+// Distance returns the optimal string alignment distance between a and b.
+func Distance(a, b string) int {
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range last {
 		last[j] = j

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -31,5 +32,5 @@ func (o *operator) ExplainFailure(
 func (o *operator) ListFailures(
 	ctx context.Context, request *operatorv1.ListFailuresRequest,
 ) (*operatorv1.ListFailuresResponse, error) {
-	return o.control.Commands.ListFailures(ctx, request.GetLimit()), nil
+	return o.control.Commands.ListFailures(ctx, request, teams.Qualify(teamOf(ctx), "")), nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"path"
 	"runtime/debug"
@@ -19,6 +20,7 @@ import (
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 // interceptor authenticates and authorizes every call, and forwards it if another control node must serve it.
@@ -114,8 +116,10 @@ func permissionError(from identity.Peer, need identity.Role, method string) erro
 		if from.Role == identity.RoleViewer && mayCall(identity.RolePlanner, need, method) {
 			alternative = " (or planner, to plan only)"
 		}
-		return status.Errorf(codes.PermissionDenied, "%s has the role %s, but %s needs the role %s%s", from.Name,
-			from.Role, path.Base(method), need, alternative)
+		s, _ := status.Newf(codes.PermissionDenied, "%s has the role %s, but %s needs the role %s%s", from.Name,
+			from.Role, path.Base(method), need, alternative).
+			WithDetails(&operatorv1.MissingRole{Role: fmt.Sprint(need)}) // fails only for the code OK
+		return s.Err()
 	}
 	return status.Errorf(codes.PermissionDenied, "%s is not authorized to call %s", from.Name, method)
 }

@@ -34,6 +34,7 @@ var permissions = map[string]identity.Role{
 
 	operatorv1.Operator_GetStatus_FullMethodName:        identity.RoleViewer,
 	operatorv1.Operator_WatchStatus_FullMethodName:      identity.RoleViewer,
+	operatorv1.Operator_ListProblems_FullMethodName:     identity.RoleViewer,
 	operatorv1.Operator_GetConfig_FullMethodName:        identity.RoleViewer,
 	operatorv1.Operator_ListRoutes_FullMethodName:       identity.RoleViewer,
 	operatorv1.Operator_ListBackends_FullMethodName:     identity.RoleViewer,

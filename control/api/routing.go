@@ -54,6 +54,7 @@ var servedBy = map[string]server{
 
 	operatorv1.Operator_GetStatus_FullMethodName:        leaderIfAny,
 	operatorv1.Operator_WatchStatus_FullMethodName:      leaderIfAny,
+	operatorv1.Operator_ListProblems_FullMethodName:     leaderIfAny,
 	operatorv1.Operator_GetConfig_FullMethodName:        leaderIfAny,
 	operatorv1.Operator_ListRoutes_FullMethodName:       leaderIfAny,
 	operatorv1.Operator_ListBackends_FullMethodName:     leaderIfAny,

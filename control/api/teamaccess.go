@@ -49,6 +49,7 @@ var teamAccess = map[string]teamRule{
 	operatorv1.Operator_ChangeRollout_FullMethodName: confined,
 	operatorv1.Operator_GetConfig_FullMethodName:     confined,
 	operatorv1.Operator_FindFiles_FullMethodName:     confined,
+	operatorv1.Operator_ListProblems_FullMethodName:  confined,
 	operatorv1.Operator_ListRevisions_FullMethodName: confined,
 	operatorv1.Operator_DiffRevisions_FullMethodName: confined,
 	sitev1.Sites_Upload_FullMethodName:               confined,

@@ -2,8 +2,8 @@ package api
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
-	"strings"
 
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/teams"
@@ -49,12 +49,15 @@ func ownBackends(t teams.Team, m *operatorv1.ListBackendsResponse) error {
 
 func ownCertificates(t teams.Team, m *operatorv1.ListCertificatesResponse) error {
 	m.Certificates = keep(m.Certificates, func(row *operatorv1.CertificateSummary) bool {
-		row.Names = keep(row.Names, func(name string) bool {
-			return teams.Grant{Hosts: []string{name}}.Overlap(teams.Grant{Hosts: t.Hosts}) != ""
-		})
+		row.Names = keep(row.Names, func(name string) bool { return coversOwnHost(t, name) })
 		return len(row.Names) > 0
 	})
 	return nil
+}
+
+// coversOwnHost reports whether a certificate's name overlaps a team's hosts.
+func coversOwnHost(t teams.Team, name string) bool {
+	return teams.Grant{Hosts: []string{name}}.Overlap(teams.Grant{Hosts: t.Hosts}) != ""
 }
 
 func ownMaintenance(t teams.Team, m *operatorv1.ListMaintenanceResponse) error {
@@ -99,7 +102,7 @@ func ownEvidence(t teams.Team, m *operatorv1.ExplainBackendResponse) error {
 // routes that almost matched.
 func ownExplanation(t teams.Team, m *operatorv1.ExplainResponse) error {
 	switch {
-	case m.GetRoute() == "" && strings.Contains(m.GetReason(), "no route matches"):
+	case m.GetRoute() == "" && m.GetStatus() == http.StatusNotFound:
 		m.Reason = "no route matches"
 	case m.GetRoute() != "" && !teams.Owns(t.Name, m.GetRoute()):
 		return fmt.Errorf("this request's route is %w", teams.ErrOutsideGrant)

@@ -132,7 +132,7 @@ func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.Certificate
 		state := states[strings.TrimPrefix(e.Key, acme.CertificatePrefix)]
 		switch {
 		case state.Failed:
-			row.Reason = "not renewed: " + state.Describe() // pyservectl status matches the prefix
+			row.RenewalFailed, row.Reason = true, "not renewed: "+state.Describe() // pyservectl 0.3.0 matches the prefix
 		case row.GetState() == "valid":
 			row.Reason = state.Reason
 		}

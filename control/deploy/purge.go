@@ -55,9 +55,10 @@ func (p *Purges) Purge(
 				ErrNotInConfiguration)
 		}
 	}
-	key, err := p.append(ctx, &fleetv1.Purge{
+	purge := &fleetv1.Purge{
 		Urls: m.GetUrls(), Prefixes: m.GetPrefixes(), Tags: m.GetTags(), Routes: routes, RoutePrefix: routePrefix,
-	})
+	}
+	key, err := p.append(ctx, purge)
 	if err != nil {
 		return nil, err
 	}
@@ -66,6 +67,9 @@ func (p *Purges) Purge(
 	for _, n := range o.fleet.Nodes() {
 		if !n.Connected {
 			response.Disconnected = append(response.Disconnected, n.Name)
+		} else if removed, ok := n.Status.GetPurged()[purge.GetSequence()]; ok {
+			response.Removed += removed
+			response.CountedNodes++
 		}
 	}
 	slices.Sort(response.Disconnected)

@@ -22,11 +22,18 @@ const maxRequestID = 200
 const maxListedFailures = 100
 
 // ListFailures returns the most recent failed requests across all connected nodes. It omits nodes that time
-// out or are too old to keep such a list.
-func (c Commands) ListFailures(ctx context.Context, limit uint32) *operatorv1.ListFailuresResponse {
+// out or are too old to keep such a list. Only routes whose names start with routePrefix are listed.
+func (c Commands) ListFailures(
+	ctx context.Context, request *operatorv1.ListFailuresRequest, routePrefix string,
+) *operatorv1.ListFailuresResponse {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
-	limit = min(max(limit, 1), maxListedFailures)
+	limit := min(max(request.GetLimit(), 1), maxListedFailures)
+	ofRoute := func(all []*fleetv1.FailedRequest) []*fleetv1.FailedRequest { // older nodes do not filter
+		return slices.DeleteFunc(all, func(r *fleetv1.FailedRequest) bool {
+			return request.GetRoute() != "" && r.GetRoute() != request.GetRoute() || !strings.HasPrefix(r.GetRoute(), routePrefix)
+		})
+	}
 	m := &operatorv1.ListFailuresResponse{}
 	var mu sync.Mutex // guards m
 	var group sync.WaitGroup
@@ -35,14 +42,16 @@ func (c Commands) ListFailures(ctx context.Context, limit uint32) *operatorv1.Li
 			continue
 		}
 		group.Go(func() {
-			result, err := c.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{LatestFailures: limit})
+			result, err := c.fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{
+				LatestFailures: limit, FailureRoute: request.GetRoute(), FailureRoutePrefix: routePrefix,
+			})
 			if err != nil {
 				return
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			m.Failed = latestOf(m.GetFailed(), n.Name, result.GetFailure().GetFailed(), limit)
-			m.Refused = latestOf(m.GetRefused(), n.Name, result.GetFailure().GetRefused(), limit)
+			m.Failed = latestOf(m.GetFailed(), n.Name, ofRoute(result.GetFailure().GetFailed()), limit)
+			m.Refused = latestOf(m.GetRefused(), n.Name, ofRoute(result.GetFailure().GetRefused()), limit)
 		})
 	}
 	group.Wait()

@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/problems"
 )
 
 // collector computes the metrics from the current status at each scrape.
@@ -20,6 +21,7 @@ type collector struct {
 	rollout   *prometheus.Desc
 	wave      *prometheus.Desc
 	stale     *prometheus.Desc
+	problems  *prometheus.Desc
 }
 
 // Collector returns a collector for this control node's metrics.
@@ -42,6 +44,9 @@ func (s *Status) Collector() prometheus.Collector {
 		stale: prometheus.NewDesc("pyserve_control_discovery_stale_seconds",
 			"Age of the oldest endpoint list that cannot be updated, or 0 if all are current. Only the leader reports it.",
 			nil, nil),
+		problems: prometheus.NewDesc("pyserve_control_problems",
+			"Number of problems in pyservectl status, without notices. Only the leader reports it.",
+			[]string{"kind", "severity"}, nil),
 		wave: prometheus.NewDesc("pyserve_control_rollout_wave",
 			"The current wave of the running rollout, or 0 if there is none. Only the leader reports it.", nil, nil),
 	}
@@ -58,6 +63,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.rollout
 	ch <- c.wave
 	ch <- c.stale
+	ch <- c.problems
 }
 
 // Collect implements [prometheus.Collector].
@@ -96,6 +102,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		age = max(age, time.Since(source.GetSince().AsTime()))
 	}
 	gauge(c.stale, age.Seconds())
+	for class, n := range problems.Count(c.status.options.Problems()) {
+		gauge(c.problems, float64(n), class.Kind, class.Severity)
+	}
 }
 
 func asFloat(b bool) float64 {

@@ -44,6 +44,8 @@ type Options struct {
 	Notes func() []string
 	// StaleSources returns the endpoint sources that cannot be read.
 	StaleSources func() []*operatorv1.StaleSource
+	// Problems returns the latest problems and notices, without blocking.
+	Problems func() []*operatorv1.Finding
 }
 
 // Status reports the state of the nodes and the control nodes.
@@ -173,7 +175,7 @@ func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1
 	row := &operatorv1.NodeStatus{
 		Name: n.Name, State: state, Revision: n.Applied.GetRevision(), Listen: n.Status.GetListen(),
 		Listeners: n.Status.GetListeners(),
-		Gossip:    gossip, Note: note, Version: n.Version,
+		Gossip:    gossip, Note: note, Version: n.Version, Host: n.Host, GossipAddress: n.Status.GetGossipAddress(),
 	}
 	if !n.Since.IsZero() {
 		row.Since = timestamppb.New(n.Since)

@@ -25,12 +25,13 @@ const (
 type Poller struct {
 	*Recorder
 	sample  func(context.Context) map[string]*fleetv1.Sample
-	queried atomic.Int64 // Unix nanoseconds
+	queried atomic.Int64       // Unix nanoseconds
+	wake    chan chan struct{} // asks Run to sample if that is due, and then to close the channel
 }
 
 // NewPoller returns a Poller. sample returns the counters of the nodes that respond, by name.
 func NewPoller(sample func(context.Context) map[string]*fleetv1.Sample) *Poller {
-	return &Poller{Recorder: NewRecorder(), sample: sample}
+	return &Poller{Recorder: NewRecorder(), sample: sample, wake: make(chan chan struct{})}
 }
 
 // Run samples the nodes until ctx is done.
@@ -39,8 +40,10 @@ func (p *Poller) Run(ctx context.Context) {
 	defer ticker.Stop()
 	var last time.Time
 	for nodes := 0; ; {
+		done := make(chan struct{})
 		select {
 		case <-ticker.C:
+		case done = <-p.wake:
 		case <-ctx.Done():
 			return
 		}
@@ -49,19 +52,28 @@ func (p *Poller) Run(ctx context.Context) {
 			interval = watchedInterval
 		}
 		interval = min(max(interval, time.Duration(nodes)*perNode), largestInterval)
-		if time.Since(last) < interval-watchedInterval/2 {
-			continue
+		if time.Since(last) >= interval-watchedInterval/2 {
+			last = time.Now()
+			samples := p.sample(ctx)
+			p.Record(time.Now(), samples)
+			nodes = len(samples)
 		}
-		last = time.Now()
-		samples := p.sample(ctx)
-		p.Record(time.Now(), samples)
-		nodes = len(samples)
+		close(done)
 	}
 }
 
-// Watch returns the current rates and temporarily increases the sampling rate.
+// Watch returns the current rates and temporarily increases the sampling rate. If the last sample is old, it waits
+// briefly for a new one.
 func (p *Poller) Watch() *operatorv1.GetTrafficResponse {
-	now := time.Now()
-	p.queried.Store(now.UnixNano())
-	return p.Current(now)
+	p.queried.Store(time.Now().UnixNano())
+	done := make(chan struct{})
+	select {
+	case p.wake <- done:
+		select {
+		case <-done:
+		case <-time.After(watchedInterval / 4):
+		}
+	default: // Run is sampling already
+	}
+	return p.Current(time.Now())
 }

@@ -204,6 +204,9 @@ func TestPollerSpeedsUpWhileWatched(t *testing.T) {
 			t.Errorf("idle: got %d samples in 20 s, want 4", got)
 		}
 		p.Watch()
+		if got := calls.Swap(0); got != 1 {
+			t.Errorf("first query: got %d samples, want 1", got)
+		}
 		time.Sleep(10 * time.Second)
 		if got := calls.Load(); got != 10 {
 			t.Errorf("watched: got %d samples in 10 s, want 10", got)

@@ -40,6 +40,7 @@ type issuedState struct {
 	entries   map[string][]byte // encoded entries by key; copied on write
 	version   *fleetv1.IssuedVersion
 	lastPurge uint64                 // sequence number of the last applied purge
+	purged    map[uint64]uint64      // as in fleetv1.Status
 	invalid   error                  // error for unusable entries, or nil
 	awaited   *fleetv1.IssuedVersion // the cache is suspended until this version; may be nil
 	// unsaved is set while the file is stale, and saveFailed is the write error. saved is the time of the

@@ -12,6 +12,9 @@ import (
 // purgePrefix is the key prefix of recent cache purges in the issued state that the control node sends.
 const purgePrefix = "purge/"
 
+// reportedPurges is the number of purges whose results the node reports.
+const reportedPurges = 64
+
 // usePurges applies the cache purges that are not in before. If the node has missed a purge, it purges the
 // entire cache.
 func (a *Agent) usePurges(before map[string][]byte) error {
@@ -27,7 +30,13 @@ func (a *Agent) usePurges(before map[string][]byte) error {
 		purges = []*fleetv1.Purge{{}}
 	}
 	a.issued.lastPurge = last
-	a.options.Node.Purge(purges...)
+	counts := map[uint64]uint64{} // a new map, since a status in flight may share the old one
+	maps.Copy(counts, a.issued.purged)
+	for i, n := range a.options.Node.Purge(purges...) {
+		counts[purges[i].GetSequence()] = n
+	}
+	maps.DeleteFunc(counts, func(sequence, _ uint64) bool { return sequence == 0 || last-sequence >= reportedPurges })
+	a.issued.purged = counts
 	return err
 }
 

@@ -26,7 +26,7 @@ func (s *session) sendStatus(scan bool) error {
 		Refusals: s.agent.refusals, PublicAddresses: s.agent.options.PublicAddresses, AdminPort: s.agent.options.AdminPort,
 		Notes: append(s.agent.notes(), s.failOpen...), BackendsFull: s.reported == nil,
 		Authority: s.agent.identity.Load().authority(), Issued: s.agent.issued.version, Listeners: n.Listeners(),
-		StaleNames:    node.StaleNames(n.DNS()),
+		StaleNames: node.StaleNames(n.DNS()), Purged: s.agent.issued.purged,
 		EndpointLists: s.agent.endpoints.version, Docker: s.agent.options.Docker.Report(),
 	}
 	if !s.agent.identityUnsaved {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/budget"
 	"github.com/pyserve/pyserve/node/downstream/challenge"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
@@ -81,7 +82,7 @@ type TunnelOwner struct {
 }
 
 // noRoute is the route label of requests without a route. No route can have that name.
-const noRoute = "none"
+const noRoute = model.NoRoute
 
 // Options configures a Proxy.
 type Options struct {

@@ -11,16 +11,14 @@ import (
 // modify them in place.
 type cluster struct {
 	status   report.Status
-	checked  report.Status // only Problems and Notes are set
+	source   *operatorv1.GetStatusResponse // of status
+	findings []*operatorv1.Finding
+	notes    []string // about unsupported checks
 	traffic  *operatorv1.GetTrafficResponse
 	backends []*operatorv1.BackendSummary
-	controls []*operatorv1.ControlSummary
-	rollout  *operatorv1.RolloutStatus
 	failed   []report.FailedRequest
 	routes   *operatorv1.ListRoutesResponse
 	routesOf string // the revision and digest of routes
-
-	unreachable []unreachable
 
 	results map[string]error // result of each feed's last poll
 	verdict *verdict         // nil until complete

@@ -31,14 +31,18 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // fakeControl responds to each call with the message of its response type, or with an empty one.
 type fakeControl struct {
 	responses []proto.Message
+	older     bool // whether it lacks ListProblems
 	down      atomic.Bool
 	calls     atomic.Int32
 }
 
-func (f *fakeControl) Invoke(_ context.Context, _ string, _, reply any, _ ...grpc.CallOption) error {
+func (f *fakeControl) Invoke(_ context.Context, method string, _, reply any, _ ...grpc.CallOption) error {
 	f.calls.Add(1)
 	if f.down.Load() {
 		return status.Error(codes.Unavailable, "connection refused")
+	}
+	if method == operatorv1.Operator_ListProblems_FullMethodName && f.older {
+		return status.Error(codes.Unimplemented, "")
 	}
 	for _, m := range f.responses {
 		if proto.MessageName(m) == proto.MessageName(reply.(proto.Message)) {

@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/control/problems"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -33,7 +34,6 @@ var feeds = []feed{
 	{name: "status", interval: time.Second, load: loadStatus},
 	{name: "problems", interval: time.Second / 2, load: loadProblems, internal: true},
 	{name: "traffic", interval: time.Second / 2, load: loadTraffic},
-	{name: "unreachable", interval: time.Second / 2, load: loadUnreachable, internal: true},
 	{name: "backends", interval: time.Second, load: loadBackends},
 	{name: "routes", interval: time.Second, load: loadRoutes},
 	{name: "controls", interval: time.Second, load: loadControls},
@@ -63,13 +63,14 @@ func (m message) MarshalJSON() ([]byte, error) {
 func loadStatus(ctx context.Context, s *session) (any, func(*cluster), error) {
 	m, err := s.GetStatus(ctx, &operatorv1.GetStatusRequest{})
 	status := report.StatusOf(m)
-	return status, func(c *cluster) { c.status = status }, err
+	return status, func(c *cluster) { c.status, c.source = status, m }, err
 }
 
 func loadProblems(ctx context.Context, s *session) (any, func(*cluster), error) {
-	var checked report.Status
-	checked.AddProblems(ctx, s.Conn)
-	return nil, func(c *cluster) { c.checked = checked }, nil
+	var known *operatorv1.GetStatusResponse
+	s.view(func(c *cluster) { known = c.source })
+	findings, notes := s.checker.List(ctx, s.Conn, known, problems.MaxListed)
+	return nil, func(c *cluster) { c.findings, c.notes = findings, notes }, nil
 }
 
 func loadTraffic(ctx context.Context, s *session) (any, func(*cluster), error) {
@@ -112,13 +113,13 @@ func loadRoutes(ctx context.Context, s *session) (any, func(*cluster), error) {
 
 func loadControls(ctx context.Context, s *session) (any, func(*cluster), error) {
 	m, err := s.ListControls(ctx, &operatorv1.ListControlsRequest{})
-	return message{m}, func(c *cluster) { c.controls = m.GetControls() }, err
+	return message{m}, nil, err
 }
 
 func loadRollout(ctx context.Context, s *session) (any, func(*cluster), error) {
 	m, err := s.GetRollout(ctx, &operatorv1.GetRolloutRequest{})
 	rollout := cmp.Or(m.GetRollout(), &operatorv1.RolloutStatus{})
-	return message{rollout}, func(c *cluster) { c.rollout = rollout }, ifSupported(err)
+	return message{rollout}, nil, ifSupported(err)
 }
 
 func loadRevisions(ctx context.Context, s *session) (any, func(*cluster), error) {

@@ -115,7 +115,7 @@ func (h *hub) update(feed string, value any, change func(*cluster)) {
 	}
 	if change != nil {
 		if change(&h.cluster); h.cluster.complete() {
-			h.cluster.verdict = judge(&h.cluster)
+			h.cluster.verdict = verdictOf(&h.cluster)
 			h.publish("verdict", encode(h.cluster.verdict))
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 const (
@@ -28,6 +30,7 @@ type session struct {
 	*client.Conn
 	hub      *hub
 	fallback *fallback
+	checker  report.Checker
 }
 
 // poll connects and runs all feeds. It returns nil when ctx is done or the dashboard is idle, and otherwise the
@@ -38,7 +41,11 @@ func (h *hub) poll(parent context.Context, fallback *fallback) error {
 		return err
 	}
 	defer release()
-	s := &session{c, h, fallback}
+	s := &session{Conn: c, hub: h, fallback: fallback}
+	s.checker.Traffic = func() (m *operatorv1.GetTrafficResponse) {
+		s.view(func(c *cluster) { m = c.traffic })
+		return m
+	}
 	h.setSession(s)
 	defer h.setSession(nil)
 	var group sync.WaitGroup

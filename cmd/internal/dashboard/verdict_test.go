@@ -30,7 +30,7 @@ func backends(rows ...*operatorv1.BackendSummary) proto.Message {
 	return &operatorv1.ListBackendsResponse{Backends: rows}
 }
 
-// TestVerdict adds one condition at a time to a healthy cluster.
+// TestVerdict adds one condition at a time to a healthy cluster, whose control node computes no problems itself.
 func TestVerdict(t *testing.T) {
 	type messages = []proto.Message
 	type backend = operatorv1.BackendSummary
@@ -47,7 +47,7 @@ func TestVerdict(t *testing.T) {
 		{
 			"errors of unlisted routes",
 			messages{&operatorv1.GetTrafficResponse{Total: &operatorv1.Rates{Requests: 10, Errors: 5}}},
-			"bad 50% of all requests are failing failures 1 ",
+			"bad 50% of all requests are failing routes 1 ",
 		},
 		{
 			"one backend down",
@@ -74,20 +74,11 @@ func TestVerdict(t *testing.T) {
 			"bad Route /api has no healthy backend route?name=%2Fapi 2 down",
 		},
 		{
-			"a dead endpoint before its health check fails",
-			messages{
-				backends(&backend{Address: "a:1", State: "healthy"}),
-				&operatorv1.GetTrafficResponse{Backends: map[string]*operatorv1.Rates{"a:1": {Requests: 50, Errors: 0.1}}},
-				&operatorv1.ExplainBackendResponse{Backends: []*fleetv1.Evidence{{Refused: "connection refused"}}},
-			},
-			"warn Endpoint a:1 is unreachable backend?address=a%3A1 1 degraded",
-		},
-		{
 			"failures hidden by retries", messages{
 				backends(&backend{Address: "a:1", State: "unknown"}),
 				&operatorv1.GetTrafficResponse{Backends: map[string]*operatorv1.Rates{"a:1": {Requests: 0.1, Errors: 0.1}}},
 			},
-			"warn 100% of attempts to backend a:1 are failing backend?address=a%3A1 1 degraded",
+			"warn 100% of attempts to a:1 are failing backend?address=a%3A1 1 degraded",
 		},
 		{
 			"a disconnected node",
@@ -101,7 +92,7 @@ func TestVerdict(t *testing.T) {
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			f := &fakeControl{responses: append(messages{
+			f := &fakeControl{older: true, responses: append(messages{
 				&operatorv1.GetStatusResponse{Revision: 1, Nodes: []*operatorv1.NodeStatus{{Name: "n1", State: "ready"}}},
 				&operatorv1.ListControlsResponse{Controls: []*operatorv1.ControlSummary{{Role: "leader", Reachable: true}}},
 				&operatorv1.GetTrafficResponse{Seconds: 10, Total: &operatorv1.Rates{}},
@@ -122,5 +113,22 @@ func TestVerdict(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestVerdictPresentsFindings(t *testing.T) {
+	v := verdictOf(&cluster{findings: []*operatorv1.Finding{
+		{Kind: "unmatched_requests", Severity: "critical", Title: "87% of requests match no route", Routes: []string{"shop"}},
+		{
+			Kind: "backend_errors", Severity: "warning", Notice: true, Subject: "192.0.2.1:1", Backend: "a:1",
+			State: "100% errors", Routes: []string{"api"},
+		},
+		{Kind: "from_a_later_version", Severity: "new", Title: "Unknown"},
+	}})
+	got := fmt.Sprint(v.Level, " ", v.Headline, v.Routes, v.Backends, v.Endpoints, v.Problems[2])
+	want := "bad 87% of requests match no routemap[api:{warn degraded} shop:{bad unmatched}] map[a:1:{warn degraded}] " +
+		"map[192.0.2.1:1:{warn 100% errors}] {warn from_a_later_version Unknown  events}"
+	if got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }

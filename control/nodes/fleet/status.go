@@ -17,6 +17,7 @@ const (
 	maxBackendBytes = 64 << 20
 	maxRefusals     = 100
 	maxNotes        = 10
+	maxPurged       = 64
 	maxListeners    = 200
 	maxAddresses    = 16
 	maxText         = 1 << 10
@@ -59,6 +60,9 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	m.PublicAddresses = boundTexts(m.GetPublicAddresses(), maxAddresses)
 	m.Notes = boundTexts(m.GetNotes(), maxNotes)
 	m.GossipKeys, m.ReleaseKeys = keysDigest(m.GetGossipKeys()), keysDigest(m.GetReleaseKeys())
+	if len(m.GetPurged()) > maxPurged {
+		m.Purged = nil
+	}
 	if len(m.GetAuthority()) > sha256.Size {
 		m.Authority = nil
 	}

@@ -28,15 +28,22 @@ type target struct {
 	hasQuery          bool
 }
 
-// Purge removes the selected responses, and prevents fetches in progress from storing them.
-func (s *Store) Purge(purges ...*fleetv1.Purge) {
+// Purge removes the selected responses, and prevents fetches in progress from storing them. It returns the number of
+// stored responses that each purge removed.
+func (s *Store) Purge(purges ...*fleetv1.Purge) (removed []uint64) {
 	var all []*purge
 	for _, m := range purges {
 		all = append(all, compilePurge(m))
 	}
+	removed = make([]uint64, len(purges))
 	s.removeFunc(func(e *entry) bool {
-		return slices.ContainsFunc(all, func(p *purge) bool { return p.selects(e) })
+		i := slices.IndexFunc(all, func(p *purge) bool { return p.selects(e) })
+		if i >= 0 && !e.pending && e.body != nil { // markers have no body
+			removed[i]++
+		}
+		return i >= 0
 	})
+	return removed
 }
 
 func compilePurge(m *fleetv1.Purge) *purge {

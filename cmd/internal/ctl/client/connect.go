@@ -256,52 +256,13 @@ func (d *Dialer) Retry(ctx context.Context, warnings io.Writer, call func(*Conn)
 	}
 }
 
-// unreachableError means that no control node responded at an address. The condition may be temporary.
-type unreachableError struct{ reason string }
-
-func (e unreachableError) Error() string { return e.reason }
-
-// connectError turns a connection failure into an actionable error.
-func connectError(address, file string, err error) error {
-	s := status.Convert(err)
-	message := s.Message()
-	switch {
-	case errors.As(err, new(controlRequiredError)):
-		return err
-	case strings.Contains(message, "signed by unknown authority"), strings.Contains(message, "bad certificate"),
-		strings.Contains(message, "unknown certificate"):
-		return fmt.Errorf("the server at %s does not belong to the cluster of %s, or the cluster CA has been "+
-			"rotated; after a rotation, use a new context (pyservectl context create) or a fresh copy of a control "+
-			"node's admin.yaml", address, file)
-	// Match the crypto/x509 error "current time … is before …".
-	case strings.Contains(message, "not yet valid") && strings.Contains(message, " is before "):
-		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both "+
-			"machines: %s", address, message)
-	case strings.Contains(message, "expired"):
-		return fmt.Errorf("a certificate in %s or on the control node at %s has expired, or a clock is wrong: %s",
-			file, address, message)
-	case strings.Contains(message, "first record does not look like a TLS handshake"):
-		return fmt.Errorf("the server at %s is not a control node: use a control node's --listen address, port "+
-			"7400 by default", address)
-	case strings.Contains(message, "connection refused"):
-		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: connection refused; is it running?", address)}
-	case s.Code() == codes.DeadlineExceeded:
-		return unreachableError{fmt.Sprintf("cannot reach a control node at %s: timed out", address)}
-	case s.Code() == codes.Unavailable:
-		return unreachableError{
-			fmt.Sprintf("cannot reach a control node at %s: %s", address, strings.TrimPrefix(message, "connection error: ")),
-		}
-	}
-	return fmt.Errorf("the control node at %s returned an error: %s", address, message)
-}
-
 // RPCError strips the gRPC prefix from an error. A lost connection becomes a ConnectionError.
 func RPCError(err error) error {
 	if s, ok := status.FromError(err); ok && err != nil {
 		if s.Code() == codes.Unavailable {
 			return ConnectionError{s.Message()}
 		}
-		if s.Code() == codes.PermissionDenied && strings.Contains(s.Message(), "needs the role") {
+		if s.Code() == codes.PermissionDenied && lacksRole(s) {
 			return errors.New(s.Message() + "; an admin can create a context with that role: pyservectl context create")
 		}
 		if s.Code() == codes.Unimplemented && strings.Contains(s.Message(), " for service ") { // gRPC's own text
@@ -310,4 +271,14 @@ func RPCError(err error) error {
 		return errors.New(s.Message())
 	}
 	return err
+}
+
+// lacksRole reports whether a call was denied because of the caller's role.
+func lacksRole(s *status.Status) bool {
+	for _, detail := range s.Details() {
+		if _, ok := detail.(*operatorv1.MissingRole); ok {
+			return true
+		}
+	}
+	return strings.Contains(s.Message(), "needs the role") // control nodes before 0.4.0 send no details
 }

@@ -1,12 +1,17 @@
 package client
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -111,18 +116,20 @@ func TestConnectErrors(t *testing.T) {
 		err  error
 		want string
 	}{
-		{status.Error(codes.Unavailable, "connection error: dial tcp: connect: connection refused"),
+		{transportError{&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}},
 			"cannot reach a control node at x:1: connection refused; is it running?"},
-		{status.Error(codes.Unavailable, "x509: certificate signed by unknown authority"),
-			"does not belong to the cluster of admin.yaml"},
-		{status.Error(codes.Unavailable, "remote error: tls: bad certificate"), "does not belong to the cluster of admin.yaml"},
-		{status.Error(codes.Unavailable, "certificate has expired"), "has expired, or a clock is wrong"},
-		{status.Error(codes.Unavailable, "x509: certificate has expired or is not yet valid: current time "+
-			"2026-05-01T11:00:00Z is before 2026-05-01T12:00:00Z"),
-			"is not valid yet: check the clocks"},
+		{transportError{x509.UnknownAuthorityError{}}, "does not belong to the cluster of admin.yaml"},
+		{transportError{&net.OpError{Op: "remote error", Err: alertBadCertificate}}, "does not belong to the cluster of admin.yaml"},
+		{transportError{&net.OpError{Op: "remote error", Err: alertCertificateExpired}}, "has expired, or a clock is wrong"},
+		{transportError{x509.CertificateInvalidError{Reason: x509.Expired, Cert: &x509.Certificate{}}},
+			"has expired, or a clock is wrong"},
+		{transportError{x509.CertificateInvalidError{
+			Reason: x509.Expired, Cert: &x509.Certificate{NotBefore: time.Now().Add(time.Hour)},
+		}}, "is not valid yet: check the clocks"},
+		{status.Error(codes.Unauthenticated, "context ci expired on Monday"), "returned an error: context ci expired on Monday"},
 		{status.Error(codes.DeadlineExceeded, "context deadline exceeded"), "cannot reach a control node at x:1: timed out"},
 		{status.Error(codes.Unavailable, "connection error: something"), "cannot reach a control node at x:1: something"},
-		{status.Error(codes.Unavailable, "tls: first record does not look like a TLS handshake"),
+		{transportError{tls.RecordHeaderError{}},
 			"the server at x:1 is not a control node: use a control node's --listen"},
 		{status.Error(codes.PermissionDenied, "not you"), "the control node at x:1 returned an error: not you"},
 	} {

@@ -10,11 +10,9 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -104,7 +102,7 @@ func (s *search) openFirst(ctx context.Context) *dialer.Connection {
 	for i, err := range errs {
 		if err != nil && !errors.Is(err, dialer.ErrSuperseded) {
 			s.tried[s.remaining[i]] = true
-			s.problems = append(s.problems, connectError(s.remaining[i], s.file, status.Error(codes.Unavailable, err.Error())))
+			s.problems = append(s.problems, connectError(s.remaining[i], s.file, transportError{err}))
 		}
 	}
 	if open != nil {
@@ -118,7 +116,8 @@ func (s *search) openFirst(ctx context.Context) *dialer.Connection {
 func (s *search) probe(
 	ctx context.Context, open *dialer.Connection, timeout time.Duration,
 ) (*Conn, []*operatorv1.ControlSummary, error) {
-	c, err := s.newClient(open, controlKeepalive)
+	secured := &recordingTLS{TransportCredentials: credentials.NewTLS(s.tls)}
+	c, err := s.newClient(open, secured, controlKeepalive)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -131,11 +130,11 @@ func (s *search) probe(
 	}
 	if err != nil {
 		c.Close()
-		return nil, known.GetControls(), connectError(open.Address, s.file, err)
+		return nil, known.GetControls(), connectError(open.Address, s.file, secured.cause(err))
 	}
 	if s.usingNode { // nodes close connections that ping frequently
 		c.Close()
-		c, err = s.newClient(open, keepalive.ClientParameters{})
+		c, err = s.newClient(open, secured, keepalive.ClientParameters{})
 	}
 	return c, known.GetControls(), err
 }
@@ -147,8 +146,8 @@ var controlKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeou
 // maxResponseSize limits a response message, in bytes. A diff of 100,000 routes is a single message.
 const maxResponseSize = 256 << 20
 
-func (s *search) newClient(to *dialer.Connection, alive keepalive.ClientParameters) (*Conn, error) {
-	conn, err := grpc.NewClient("passthrough:///"+to.Address, grpc.WithTransportCredentials(credentials.NewTLS(s.tls)),
+func (s *search) newClient(to *dialer.Connection, secured *recordingTLS, alive keepalive.ClientParameters) (*Conn, error) {
+	conn, err := grpc.NewClient("passthrough:///"+to.Address, grpc.WithTransportCredentials(secured),
 		grpc.WithContextDialer(to.Dial), grpc.WithPerRPCCredentials(teamMetadata(s.Team)),
 		grpc.WithKeepaliveParams(alive), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseSize)),
 		grpc.WithNoProxy())

@@ -2,7 +2,6 @@ package report
 
 import (
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/config/model"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -86,25 +84,4 @@ func (b Backend) endpointRows(wide bool) (rows [][]string) {
 		rows = append(rows, []string{"", "  " + e.Address, "", e.State, output.Age(e.since), strings.TrimPrefix(reason, "; ")})
 	}
 	return rows
-}
-
-// staleNameProblems returns a problem for each backend whose DNS lookups fail on some nodes.
-func staleNameProblems(names []*fleetv1.StaleName) []statusProblem {
-	byBackend := map[string][]*fleetv1.StaleName{}
-	for _, n := range names {
-		byBackend[n.GetBackend()] = append(byBackend[n.GetBackend()], n)
-	}
-	problems := []statusProblem{}
-	for _, backend := range slices.Sorted(maps.Keys(byBackend))[:min(len(byBackend), maxProblemsPerKind)] {
-		oldest := slices.MinFunc(byBackend[backend], func(a, b *fleetv1.StaleName) int {
-			return a.GetResolved().AsTime().Compare(b.GetResolved().AsTime())
-		})
-		nodes := "node " + oldest.GetNode()
-		if more := len(byBackend[backend]) - 1; more > 0 {
-			nodes += fmt.Sprintf(" and %d more", more)
-		}
-		problems = append(problems, statusProblem{"discovery_stale", backend, fmt.Sprintf("the endpoints of %s are %s old on %s: %s",
-			backend, output.Age(oldest.GetResolved().AsTime()), nodes, oldest.GetError())})
-	}
-	return problems
 }

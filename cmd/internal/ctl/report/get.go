@@ -18,9 +18,11 @@ import (
 )
 
 // NotFoundError is returned if no object has a requested name. The exit code is 1.
-type NotFoundError struct{ kind, name string }
+type NotFoundError struct{ kind, name, reason string }
 
-func (e NotFoundError) Error() string { return fmt.Sprintf("%s %q not found", e.kind, e.name) }
+func (e NotFoundError) Error() string {
+	return strings.TrimSuffix(fmt.Sprintf("%s %q not found: %s", e.kind, e.name, output.Printable(e.reason)), ": ")
+}
 
 // selectByName returns the items that match any of names, or all items if names is empty.
 func selectByName[T any](kind string, items []T, names []string, has func(T, string) bool) ([]T, error) {
@@ -29,7 +31,7 @@ func selectByName[T any](kind string, items []T, names []string, has func(T, str
 	}
 	for _, name := range names {
 		if !slices.ContainsFunc(items, func(item T) bool { return has(item, name) }) {
-			return nil, NotFoundError{kind, name}
+			return nil, NotFoundError{kind: kind, name: name}
 		}
 	}
 	return slices.DeleteFunc(items, func(item T) bool {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 
@@ -79,19 +78,4 @@ func serviceTable(f output.Format, out io.Writer, services []serviceOutput) erro
 		}
 	}
 	return output.Table(out, strings.Fields("SERVICE ADDRESS STATE SOURCE EXPIRES ROUTES"), rows)
-}
-
-// staleProblems returns a problem for each service discovery source whose endpoints are stale.
-func staleProblems(sources []*operatorv1.StaleSource) []statusProblem {
-	const kind = "discovery_stale"
-	problems := []statusProblem{}
-	for i, s := range sources {
-		if i == maxProblemsPerKind {
-			return append(problems, statusProblem{kind, "", "and " + output.Count(len(sources)-i, "more source")})
-		}
-		message := fmt.Sprintf("the endpoints of %s have not been updated for %s: %s",
-			s.GetSubject(), output.Age(s.GetSince().AsTime()), s.GetReason())
-		problems = append(problems, statusProblem{kind, s.GetSubject(), message})
-	}
-	return problems
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
+	"net/netip"
 	"reflect"
 	"slices"
 	"strconv"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/control/problems"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -29,6 +32,10 @@ type Status struct {
 	// Cluster is the cluster's name, or empty if it has none.
 	Cluster  string          `json:"cluster"`
 	Problems []statusProblem `json:"problems"`
+	// Notices are findings that may be intended. They do not affect the exit code.
+	Notices []statusProblem `json:"notices"`
+
+	source *operatorv1.GetStatusResponse
 }
 
 type nodeStatus struct {
@@ -43,30 +50,34 @@ type nodeStatus struct {
 	Version  string `json:"version"`
 	// Listeners holds all of the node's listen addresses. The Listen field holds only the first.
 	Listeners []listenerAddress `json:"listeners"`
+	// Address is Listen with the node's own address instead of a wildcard, if that is known.
+	Address string `json:"address"`
 
 	since time.Time
 }
 
 type listenerAddress struct {
-	Name   string `json:"name"`
-	Listen string `json:"listen"`
-	TLS    bool   `json:"tls"`
+	Name    string `json:"name"`
+	Listen  string `json:"listen"`
+	TLS     bool   `json:"tls"`
+	Address string `json:"address"`
 }
 
 func StatusOf(m *operatorv1.GetStatusResponse) Status {
 	out := Status{
 		Revision: m.GetRevision(), Digest: m.GetDigest(), Converged: m.GetConverged(), Nodes: []nodeStatus{},
 		Notes: slices.Clone(m.GetNotes()), ClusterVersion: m.GetClusterVersion(),
-		Problems: append(staleProblems(m.GetStaleSources()), staleNameProblems(m.GetStaleNames())...),
-		Cluster:  m.GetCluster(),
+		Cluster: m.GetCluster(), Problems: []statusProblem{}, Notices: []statusProblem{}, source: m,
 	}
 	for _, n := range m.GetNodes() {
 		row := nodeStatus{
 			Name: n.GetName(), State: n.GetState(), Revision: n.GetRevision(), Digest: n.GetDigest(), Listen: n.GetListen(),
 			Gossip: n.GetGossip(), Note: n.GetNote(), Version: n.GetVersion(), Listeners: []listenerAddress{},
+			Address: withHost(n.GetListen(), n.GetHost()),
 		}
 		for _, l := range n.GetListeners() {
-			row.Listeners = append(row.Listeners, listenerAddress{l.GetName(), l.GetListen(), l.GetTls()})
+			row.Listeners = append(row.Listeners,
+				listenerAddress{l.GetName(), l.GetListen(), l.GetTls(), withHost(l.GetListen(), n.GetHost())})
 		}
 		if n.GetSince() != nil {
 			row.since = n.GetSince().AsTime()
@@ -75,6 +86,14 @@ func StatusOf(m *operatorv1.GetStatusResponse) Status {
 		out.Nodes = append(out.Nodes, row)
 	}
 	return out
+}
+
+// withHost replaces the wildcard in a listen address with host, unless that is empty.
+func withHost(listen, host string) string {
+	if a, err := netip.ParseAddrPort(listen); err == nil && a.Addr().IsUnspecified() && host != "" {
+		return net.JoinHostPort(host, strconv.Itoa(int(a.Port())))
+	}
+	return listen
 }
 
 // ExitError returns ErrNegative if the status should result in exit code 1.
@@ -119,6 +138,7 @@ func FollowStatus(ctx context.Context, c operatorv1.OperatorClient, timeout time
 		latest  *operatorv1.GetStatusResponse
 		shown   Status
 		recheck <-chan time.Time
+		checker Checker
 	)
 	for {
 		select {
@@ -132,7 +152,8 @@ func FollowStatus(ctx context.Context, c operatorv1.OperatorClient, timeout time
 		}
 		status := StatusOf(latest)
 		checking, cancel := context.WithTimeout(ctx, timeout)
-		status.AddProblems(checking, c)
+		status.addProblems(checking, c, &checker)
+		status.source = nil // not part of the comparison
 		cancel()
 		if ctx.Err() != nil {
 			return nil
@@ -176,6 +197,13 @@ func statusTable(f output.Format, out io.Writer, status Status) error {
 			return err
 		}
 	}
+	// The table, the notes and the summary already show these kinds.
+	redundant := []string{problems.Node, problems.Note, problems.NoConfig, problems.NoNodes}
+	for _, notice := range status.Notices {
+		if !slices.Contains(redundant, notice.Kind) {
+			fmt.Fprintf(out, "%s %s\n", p.Paint(output.Yellow, "notice ("+notice.Kind+"):"), output.Printable(notice.Message))
+		}
+	}
 	summary := statusSummary(status, p)
 	if len(status.Problems) > 0 {
 		summary += "; " + p.Paint(output.Red, "see the problems above")
@@ -194,7 +222,7 @@ var nodeColumns = []struct {
 	{"STATE", false, func(n nodeStatus) string { return n.State }},
 	{"REVISION", false, nodeStatus.revision},
 	{"DIGEST", true, func(n nodeStatus) string { return output.ShortDigest(n.Digest) }},
-	{"LISTEN", false, func(n nodeStatus) string { return n.Listen }},
+	{"LISTEN", false, func(n nodeStatus) string { return n.Address }},
 	{"GOSSIP", false, func(n nodeStatus) string { return n.Gossip }},
 	{"AGE", false, func(n nodeStatus) string { return output.Age(n.since) }},
 	{"VERSION", true, func(n nodeStatus) string { return n.Version }},

@@ -29,7 +29,8 @@ type listingServer struct {
 	certificateErr error
 	backends       []*operatorv1.BackendSummary
 	routes         []*operatorv1.RouteSummary
-	servedBy       string // the route that Explain returns
+	findings       []*operatorv1.Finding // nil means that the server lacks ListProblems
+	servedBy       string                // the route that Explain returns
 	closed         atomic.Value
 }
 
@@ -53,6 +54,27 @@ func streamOf[M any](m *M, err error) (grpc.ServerStreamingClient[M], error) {
 		return &oneMessage[M]{end: func() error { return err }}, nil
 	}
 	return &oneMessage[M]{message: m, end: func() error { return io.EOF }}, nil
+}
+
+func (s *listingServer) ListProblems(
+	context.Context, *operatorv1.ListProblemsRequest, ...grpc.CallOption,
+) (*operatorv1.ListProblemsResponse, error) {
+	if s.findings == nil {
+		return nil, status.Error(codes.Unimplemented, "")
+	}
+	return &operatorv1.ListProblemsResponse{Findings: s.findings}, nil
+}
+
+func (s *listingServer) GetTraffic(
+	context.Context, *operatorv1.GetTrafficRequest, ...grpc.CallOption,
+) (*operatorv1.GetTrafficResponse, error) {
+	return &operatorv1.GetTrafficResponse{}, nil
+}
+
+func (s *listingServer) GetRollout(
+	context.Context, *operatorv1.GetRolloutRequest, ...grpc.CallOption,
+) (*operatorv1.GetRolloutResponse, error) {
+	return &operatorv1.GetRolloutResponse{}, nil
 }
 
 func (s *listingServer) ListControls(
@@ -210,7 +232,7 @@ func TestStatusProblemsAreBounded(t *testing.T) {
 	if err := PrintStatus("table", &out, o); err != nil {
 		t.Fatal(err)
 	}
-	want := `problem (route_down): and 9,980 more: see pyservectl get backends
+	want := `problem (route_down): and 9980 more: see pyservectl get backends
 problem (maintenance): route shop\x1b[2J is in maintenance until 1970-01-01T00:00:00Z
 revision 3 (abababababab): converged, served by every node; see the problems above
 `
@@ -237,4 +259,31 @@ func TestStatusWatchShowsNewProblems(t *testing.T) {
 			t.Errorf("problems in each output: got %v, want %v", got, want)
 		}
 	})
+}
+
+func TestStrictIgnoresNotices(t *testing.T) {
+	server := &listingServer{findings: []*operatorv1.Finding{{Kind: "latency", Severity: "warning", Notice: true, Message: "slow"}}}
+	o := sampleStatus()
+	o.AddProblems(t.Context(), server)
+	if err := o.ExitError(true); err != nil {
+		t.Errorf("--strict with a notice: got %v, want nil", err)
+	}
+	var out bytes.Buffer
+	if err := PrintStatus("table", &out, o); err != nil {
+		t.Fatal(err)
+	}
+	if want := "notice (latency): slow\n"; !strings.Contains(out.String(), want) {
+		t.Errorf("got\n%s\nwant %q", out.String(), want)
+	}
+}
+
+func TestWildcardListenAddressIsReplaced(t *testing.T) {
+	for _, tt := range [][3]string{
+		{"[::]:443", "10.0.0.1", "10.0.0.1:443"}, {"0.0.0.0:80", "fd00::1", "[fd00::1]:80"},
+		{"127.0.0.1:80", "10.0.0.1", "127.0.0.1:80"}, {"[::]:443", "", "[::]:443"}, {"", "10.0.0.1", ""},
+	} {
+		if got := withHost(tt[0], tt[1]); got != tt[2] {
+			t.Errorf("withHost(%q, %q) = %q, want %q", tt[0], tt[1], got, tt[2])
+		}
+	}
 }

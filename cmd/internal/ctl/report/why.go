@@ -3,6 +3,7 @@ package report
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -44,6 +46,8 @@ type whyBackend struct {
 	Own  *whyOwn `json:"own"`
 	// Refused, if set, is the error that made the node avoid the backend after failed requests.
 	Refused string `json:"refused"`
+	// Traffic describes the attempts of all nodes.
+	Traffic *whyTraffic `json:"traffic"`
 }
 
 type whyVote struct {
@@ -73,6 +77,16 @@ func PrintBackendExplanation(
 		if m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: request.GetAddress()}); err == nil {
 			return showFailed(f, out, m)
 		}
+		if err := printRouteExplanation(ctx, f, c, request.GetAddress(), out); !errors.As(err, new(NotFoundError)) {
+			return err
+		}
+	}
+	traffic, err := c.GetTraffic(ctx, &operatorv1.GetTrafficRequest{})
+	if err := ifSupported(err); err != nil {
+		return err
+	}
+	for i, b := range w.Backends {
+		w.Backends[i].Traffic = endpointTraffic(traffic, b.Address, b.Endpoint)
 	}
 	if err := printWhy(f, out, w); err != nil {
 		return err
@@ -145,6 +159,9 @@ func printWhyBackend(out io.Writer, w whyOutput, b whyBackend) error {
 	line("routes", strings.Join(b.Routes, ", "))
 	line("check", b.Check)
 	line("state", strings.TrimSuffix(b.State+": "+b.Reason, ": "))
+	if b.Traffic != nil {
+		line("traffic", b.Traffic.String())
+	}
 	line("since", b.Since)
 	line("decided", decision(b))
 	line("probers", strings.Join(b.Probers, ", "))
@@ -219,12 +236,24 @@ type failedAttempt struct {
 	Error    string `json:"error"`
 }
 
-// PrintFailureExplanation prints why the request with the given ID failed.
+// PrintFailureExplanation prints why the request with the given ID failed. If there is no such request, id may refer
+// to a route.
 func PrintFailureExplanation(ctx context.Context, f output.Format, c *client.Conn, id string, out, notes io.Writer) error {
 	m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: id})
-	if status.Code(err) == codes.NotFound {
-		fmt.Fprintf(notes, "pyservectl: %v; to query a backend, pass HOST:PORT\n", client.RPCError(err))
-		return ErrNegative
+	if code := status.Code(err); code == codes.NotFound || code == codes.InvalidArgument && id != "" {
+		errRoute := printRouteExplanation(ctx, f, c, id, out)
+		noRoute, ok := errors.AsType[NotFoundError](errRoute)
+		switch {
+		case !ok:
+			return errRoute
+		case noRoute.reason != "":
+			fmt.Fprintf(notes, "pyservectl: %s\n", output.Printable(noRoute.reason))
+			return ErrNegative
+		case code == codes.NotFound:
+			fmt.Fprintf(notes, "pyservectl: %v; no route has this name either; to query a backend, pass HOST:PORT\n",
+				client.RPCError(err))
+			return ErrNegative
+		}
 	}
 	if err != nil {
 		return client.RPCError(err)
@@ -266,7 +295,7 @@ func (f FailedRequest) print(out io.Writer) error {
 	line("request", fmt.Sprintf("%s %s%s from %s", f.Method, f.Host, f.Path, f.Client))
 	line("time", fmt.Sprintf("%s, %s", f.Time, f.Took))
 	line("node", f.Node)
-	if f.Route == "none" { // "none" is not a valid route name
+	if f.Route == model.NoRoute {
 		f.Route = "none matches"
 	}
 	line("route", f.Route)

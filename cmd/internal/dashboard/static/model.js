@@ -37,6 +37,9 @@ export const backendsByRoute = derived('backends', ({ backends = [] }) => Map.gr
 export const backendsByAddress = derived('backends', ({ backends = [] }) => Map.groupBy(backends, row => row.address));
 export const routesByName = derived('routes', ({ routes = [] }) => new Map(routes.map(route => [route.name, route])));
 
+// hostsOf returns a route's hosts, unless its name shows them.
+export const hostsOf = route => (route.hosts.every(host => route.name.includes(host)) ? '' : route.hosts.join(', '));
+
 export const routeHealth = name =>
   own(feeds.verdict?.routes, name) ?? (feeds.verdict ? { level: 'ok', label: 'ok' } : healthOf('unknown'));
 
@@ -46,7 +49,11 @@ export const backendHealth = row => own(feeds.verdict?.backends, row.address) ??
 export function endpointsOf(row) {
   const only = row.endpoints?.length === 1 && row.endpoints[0].address === row.address;
   if (!row.endpoints?.length || only) return [{ ...row, health: backendHealth(row), rates: backendRates(row.address) }];
-  return row.endpoints.map(e => ({ ...e, health: healthOf(e.state), rates: own(feeds.traffic?.endpoints, e.address) }));
+  return row.endpoints.map(e => ({
+    ...e,
+    health: own(feeds.verdict?.endpoints, e.address) ?? healthOf(e.state),
+    rates: own(feeds.traffic?.endpoints, e.address),
+  }));
 }
 
 const idle = { requests: 0, errors: 0 };

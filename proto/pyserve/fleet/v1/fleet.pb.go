@@ -3015,7 +3015,9 @@ type Status struct {
 	// At most 10, oldest first.
 	StaleNames []*StaleName `protobuf:"bytes,400,rep,name=stale_names,json=staleNames,proto3" json:"stale_names,omitempty"`
 	// The port of the node's admin address. Zero from older nodes.
-	AdminPort     uint32 `protobuf:"varint,540,opt,name=admin_port,json=adminPort,proto3" json:"admin_port,omitempty"`
+	AdminPort uint32 `protobuf:"varint,540,opt,name=admin_port,json=adminPort,proto3" json:"admin_port,omitempty"`
+	// The number of responses that each of the latest purges removed, by Purge.sequence. At most 64.
+	Purged        map[uint64]uint64 `protobuf:"bytes,600,rep,name=purged,proto3" json:"purged,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3181,6 +3183,13 @@ func (x *Status) GetAdminPort() uint32 {
 		return x.AdminPort
 	}
 	return 0
+}
+
+func (x *Status) GetPurged() map[uint64]uint64 {
+	if x != nil {
+		return x.Purged
+	}
+	return nil
 }
 
 // ListenerStatus describes one of a node's listeners.
@@ -3537,6 +3546,9 @@ type Question struct {
 	FailedRequest string `protobuf:"bytes,210,opt,name=failed_request,json=failedRequest,proto3" json:"failed_request,omitempty"`
 	// Requests up to this many recent failures of each kind.
 	LatestFailures uint32 `protobuf:"varint,230,opt,name=latest_failures,json=latestFailures,proto3" json:"latest_failures,omitempty"`
+	// With latest_failures: only those of this route, and of routes with this prefix. Older nodes ignore both.
+	FailureRoute       string `protobuf:"bytes,231,opt,name=failure_route,json=failureRoute,proto3" json:"failure_route,omitempty"`
+	FailureRoutePrefix string `protobuf:"bytes,232,opt,name=failure_route_prefix,json=failureRoutePrefix,proto3" json:"failure_route_prefix,omitempty"`
 	// Requests a comparison of the active bundle with this prepared one, using the sample of recent requests.
 	Replay *Release `protobuf:"bytes,240,opt,name=replay,proto3" json:"replay,omitempty"`
 	// With head: explain a connection to port, with the Host header as its TLS server name, instead of a request.
@@ -3644,6 +3656,20 @@ func (x *Question) GetLatestFailures() uint32 {
 		return x.LatestFailures
 	}
 	return 0
+}
+
+func (x *Question) GetFailureRoute() string {
+	if x != nil {
+		return x.FailureRoute
+	}
+	return ""
+}
+
+func (x *Question) GetFailureRoutePrefix() string {
+	if x != nil {
+		return x.FailureRoutePrefix
+	}
+	return ""
 }
 
 func (x *Question) GetReplay() *Release {
@@ -5491,7 +5517,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bNeedFull\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\t\n" +
-	"\aLeaving\"\xd0\x06\n" +
+	"\aLeaving\"\xca\a\n" +
 	"\x06Status\x123\n" +
 	"\aapplied\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\aapplied\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12%\n" +
@@ -5514,7 +5540,11 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\vstale_names\x18\x90\x03 \x03(\v2\x1b.pyserve.fleet.v1.StaleNameR\n" +
 	"staleNames\x12\x1e\n" +
 	"\n" +
-	"admin_port\x18\x9c\x04 \x01(\rR\tadminPort\"N\n" +
+	"admin_port\x18\x9c\x04 \x01(\rR\tadminPort\x12=\n" +
+	"\x06purged\x18\xd8\x04 \x03(\v2$.pyserve.fleet.v1.Status.PurgedEntryR\x06purged\x1a9\n" +
+	"\vPurgedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"N\n" +
 	"\x0eListenerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12\x10\n" +
@@ -5539,7 +5569,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\abackend\x18\x01 \x01(\tR\abackend\x126\n" +
 	"\bresolved\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bresolved\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"\xfe\x03\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\xd7\x04\n" +
 	"\bQuestion\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
 	"\x05drain\x18\x04 \x01(\v2\x17.pyserve.fleet.v1.DrainR\x05drain\x120\n" +
@@ -5550,7 +5580,9 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x03tls\x18\x03 \x01(\bR\x03tls\x12\x13\n" +
 	"\x04port\x18\xa0\x01 \x01(\rR\x04port\x12&\n" +
 	"\x0efailed_request\x18\xd2\x01 \x01(\tR\rfailedRequest\x12(\n" +
-	"\x0flatest_failures\x18\xe6\x01 \x01(\rR\x0elatestFailures\x122\n" +
+	"\x0flatest_failures\x18\xe6\x01 \x01(\rR\x0elatestFailures\x12$\n" +
+	"\rfailure_route\x18\xe7\x01 \x01(\tR\ffailureRoute\x121\n" +
+	"\x14failure_route_prefix\x18\xe8\x01 \x01(\tR\x12failureRoutePrefix\x122\n" +
 	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\x12\x11\n" +
 	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\x12J\n" +
 	"\x0eannounce_sites\x18\xe0\x03 \x01(\v2\".pyserve.fleet.v1.SiteAnnouncementR\rannounceSites\"*\n" +
@@ -5745,7 +5777,7 @@ func file_pyserve_fleet_v1_fleet_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_fleet_v1_fleet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(BootstrapState)(0),           // 0: pyserve.fleet.v1.BootstrapState
 	(BackendState)(0),             // 1: pyserve.fleet.v1.BackendState
@@ -5813,14 +5845,15 @@ var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(*Drain)(nil),                 // 63: pyserve.fleet.v1.Drain
 	(*Load)(nil),                  // 64: pyserve.fleet.v1.Load
 	(*Forward)(nil),               // 65: pyserve.fleet.v1.Forward
-	(*EndpointUpdate)(nil),        // 66: pyserve.fleet.v1.EndpointUpdate
-	(*timestamppb.Timestamp)(nil), // 67: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 68: google.protobuf.Duration
-	(*KnownEndpoints)(nil),        // 69: pyserve.fleet.v1.KnownEndpoints
-	(*EndpointVersion)(nil),       // 70: pyserve.fleet.v1.EndpointVersion
-	(*DockerReport)(nil),          // 71: pyserve.fleet.v1.DockerReport
-	(*EndpointQuery)(nil),         // 72: pyserve.fleet.v1.EndpointQuery
-	(*EndpointProgress)(nil),      // 73: pyserve.fleet.v1.EndpointProgress
+	nil,                           // 66: pyserve.fleet.v1.Status.PurgedEntry
+	(*EndpointUpdate)(nil),        // 67: pyserve.fleet.v1.EndpointUpdate
+	(*timestamppb.Timestamp)(nil), // 68: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 69: google.protobuf.Duration
+	(*KnownEndpoints)(nil),        // 70: pyserve.fleet.v1.KnownEndpoints
+	(*EndpointVersion)(nil),       // 71: pyserve.fleet.v1.EndpointVersion
+	(*DockerReport)(nil),          // 72: pyserve.fleet.v1.DockerReport
+	(*EndpointQuery)(nil),         // 73: pyserve.fleet.v1.EndpointQuery
+	(*EndpointProgress)(nil),      // 74: pyserve.fleet.v1.EndpointProgress
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	13,  // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
@@ -5845,17 +5878,17 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	28,  // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
 	26,  // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
 	23,  // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
-	66,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
+	67,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
 	16,  // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
 	17,  // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
 	18,  // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
-	67,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
-	67,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
-	67,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
-	68,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
+	68,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
+	68,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
+	68,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
+	69,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
 	30,  // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
 	30,  // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
-	69,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
+	70,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
 	18,  // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	18,  // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	30,  // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
@@ -5867,72 +5900,73 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	44,  // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
 	36,  // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
 	18,  // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	70,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
-	71,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	71,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	72,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
 	43,  // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
 	46,  // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	1,   // 48: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	67,  // 49: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
-	45,  // 50: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
-	1,   // 51: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	67,  // 52: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
-	67,  // 53: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
-	63,  // 54: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
-	58,  // 55: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	72,  // 56: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
-	30,  // 57: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
-	48,  // 58: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
-	65,  // 59: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	44,  // 60: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	64,  // 61: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	59,  // 62: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	55,  // 63: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	73,  // 64: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
-	52,  // 65: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	50,  // 66: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	68,  // 67: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	51,  // 68: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	51,  // 69: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
-	2,   // 70: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	53,  // 71: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	53,  // 72: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	53,  // 73: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	67,  // 74: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	68,  // 75: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	54,  // 76: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	68,  // 77: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	56,  // 78: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	44,  // 79: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	44,  // 80: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	57,  // 81: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	67,  // 82: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	67,  // 83: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	68,  // 84: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	68,  // 85: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	64,  // 86: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	62,  // 87: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	60,  // 88: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	61,  // 89: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	62,  // 90: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	62,  // 91: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	61,  // 92: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
-	3,   // 93: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	68,  // 94: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	4,   // 95: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	6,   // 96: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	8,   // 97: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	14,  // 98: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	11,  // 99: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	5,   // 100: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	7,   // 101: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	9,   // 102: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	15,  // 103: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	12,  // 104: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	100, // [100:105] is the sub-list for method output_type
-	95,  // [95:100] is the sub-list for method input_type
-	95,  // [95:95] is the sub-list for extension type_name
-	95,  // [95:95] is the sub-list for extension extendee
-	0,   // [0:95] is the sub-list for field type_name
+	66,  // 48: pyserve.fleet.v1.Status.purged:type_name -> pyserve.fleet.v1.Status.PurgedEntry
+	1,   // 49: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	68,  // 50: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	45,  // 51: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
+	1,   // 52: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	68,  // 53: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
+	68,  // 54: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
+	63,  // 55: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	58,  // 56: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
+	73,  // 57: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	30,  // 58: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
+	48,  // 59: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
+	65,  // 60: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	44,  // 61: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	64,  // 62: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	59,  // 63: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	55,  // 64: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	74,  // 65: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	52,  // 66: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	50,  // 67: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	69,  // 68: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	51,  // 69: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	51,  // 70: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	2,   // 71: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
+	53,  // 72: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	53,  // 73: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	53,  // 74: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	68,  // 75: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	69,  // 76: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	54,  // 77: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	69,  // 78: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	56,  // 79: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	44,  // 80: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	44,  // 81: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	57,  // 82: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	68,  // 83: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	68,  // 84: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	69,  // 85: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	69,  // 86: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	64,  // 87: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	62,  // 88: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	60,  // 89: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	61,  // 90: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	62,  // 91: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	62,  // 92: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	61,  // 93: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
+	3,   // 94: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	69,  // 95: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	4,   // 96: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	6,   // 97: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	8,   // 98: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	14,  // 99: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	11,  // 100: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	5,   // 101: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	7,   // 102: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	9,   // 103: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	15,  // 104: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	12,  // 105: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	101, // [101:106] is the sub-list for method output_type
+	96,  // [96:101] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }
@@ -5973,7 +6007,7 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_fleet_v1_fleet_proto_rawDesc), len(file_pyserve_fleet_v1_fleet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

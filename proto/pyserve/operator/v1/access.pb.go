@@ -3262,6 +3262,51 @@ func (x *SealKeySummary) GetPendingControls() []string {
 	return nil
 }
 
+// MissingRole is a detail of the PERMISSION_DENIED status of a call that needs a higher role.
+type MissingRole struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingRole) Reset() {
+	*x = MissingRole{}
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingRole) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingRole) ProtoMessage() {}
+
+func (x *MissingRole) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingRole.ProtoReflect.Descriptor instead.
+func (*MissingRole) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *MissingRole) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
 var File_pyserve_operator_v1_access_proto protoreflect.FileDescriptor
 
 const file_pyserve_operator_v1_access_proto_rawDesc = "" +
@@ -3460,7 +3505,9 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\anew_key\x18\x03 \x01(\tR\x06newKey\x12\x14\n" +
 	"\x05stage\x18\x04 \x01(\tR\x05stage\x120\n" +
 	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12)\n" +
-	"\x10pending_controls\x18\x06 \x03(\tR\x0fpendingControls*T\n" +
+	"\x10pending_controls\x18\x06 \x03(\tR\x0fpendingControls\"!\n" +
+	"\vMissingRole\x12\x12\n" +
+	"\x04role\x18\x01 \x01(\tR\x04role*T\n" +
 	"\tTokenKind\x12\x1a\n" +
 	"\x16TOKEN_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fTOKEN_KIND_JOIN\x10\x01\x12\x16\n" +
@@ -3505,7 +3552,7 @@ func file_pyserve_operator_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_pyserve_operator_v1_access_proto_goTypes = []any{
 	(TokenKind)(0),                   // 0: pyserve.operator.v1.TokenKind
 	(*BackupRequest)(nil),            // 1: pyserve.operator.v1.BackupRequest
@@ -3564,48 +3611,49 @@ var file_pyserve_operator_v1_access_proto_goTypes = []any{
 	(*GetSealKeyRequest)(nil),        // 54: pyserve.operator.v1.GetSealKeyRequest
 	(*GetSealKeyResponse)(nil),       // 55: pyserve.operator.v1.GetSealKeyResponse
 	(*SealKeySummary)(nil),           // 56: pyserve.operator.v1.SealKeySummary
-	(*timestamppb.Timestamp)(nil),    // 57: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),      // 58: google.protobuf.Duration
+	(*MissingRole)(nil),              // 57: pyserve.operator.v1.MissingRole
+	(*timestamppb.Timestamp)(nil),    // 58: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),      // 59: google.protobuf.Duration
 }
 var file_pyserve_operator_v1_access_proto_depIdxs = []int32{
 	4,  // 0: pyserve.operator.v1.RestoreRequest.part:type_name -> pyserve.operator.v1.RestorePart
 	5,  // 1: pyserve.operator.v1.RestoreRequest.confirmation:type_name -> pyserve.operator.v1.RestoreConfirmation
 	7,  // 2: pyserve.operator.v1.RestoreResponse.plan:type_name -> pyserve.operator.v1.RestorePlan
 	9,  // 3: pyserve.operator.v1.RestoreResponse.result:type_name -> pyserve.operator.v1.RestoreResult
-	57, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
+	58, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
 	8,  // 5: pyserve.operator.v1.RestorePlan.merge:type_name -> pyserve.operator.v1.RestoreMerge
 	0,  // 6: pyserve.operator.v1.CreateTokenRequest.kind:type_name -> pyserve.operator.v1.TokenKind
-	58, // 7: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	59, // 7: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
 	14, // 8: pyserve.operator.v1.CreateTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
 	14, // 9: pyserve.operator.v1.ListTokensResponse.tokens:type_name -> pyserve.operator.v1.TokenSummary
 	0,  // 10: pyserve.operator.v1.TokenSummary.kind:type_name -> pyserve.operator.v1.TokenKind
-	57, // 11: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
-	57, // 12: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
+	58, // 11: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
+	58, // 12: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
 	14, // 13: pyserve.operator.v1.RevokeTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
-	58, // 14: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
-	57, // 15: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
+	59, // 14: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
+	58, // 15: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
 	23, // 16: pyserve.operator.v1.ListContextsResponse.contexts:type_name -> pyserve.operator.v1.ContextSummary
-	57, // 17: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
-	57, // 18: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
+	58, // 17: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
+	58, // 18: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
 	23, // 19: pyserve.operator.v1.RevokeContextResponse.revoked:type_name -> pyserve.operator.v1.ContextSummary
 	28, // 20: pyserve.operator.v1.ListAuditResponse.entries:type_name -> pyserve.operator.v1.AuditEntry
-	57, // 21: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	58, // 21: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
 	35, // 22: pyserve.operator.v1.RotateAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
 	35, // 23: pyserve.operator.v1.FinishRotationResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
 	35, // 24: pyserve.operator.v1.GetAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	57, // 25: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
+	58, // 25: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
 	42, // 26: pyserve.operator.v1.RotateGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
 	42, // 27: pyserve.operator.v1.CancelGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
 	42, // 28: pyserve.operator.v1.GetGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	57, // 29: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
+	58, // 29: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
 	49, // 30: pyserve.operator.v1.RotateReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
 	49, // 31: pyserve.operator.v1.CancelReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
 	49, // 32: pyserve.operator.v1.GetReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	57, // 33: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
+	58, // 33: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
 	56, // 34: pyserve.operator.v1.RotateSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
 	56, // 35: pyserve.operator.v1.CancelSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
 	56, // 36: pyserve.operator.v1.GetSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	57, // 37: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
+	58, // 37: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
 	10, // 38: pyserve.operator.v1.Access.CreateToken:input_type -> pyserve.operator.v1.CreateTokenRequest
 	12, // 39: pyserve.operator.v1.Access.ListTokens:input_type -> pyserve.operator.v1.ListTokensRequest
 	15, // 40: pyserve.operator.v1.Access.RevokeToken:input_type -> pyserve.operator.v1.RevokeTokenRequest
@@ -3676,7 +3724,7 @@ func file_pyserve_operator_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_access_proto_rawDesc), len(file_pyserve_operator_v1_access_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   56,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2334,7 +2334,11 @@ type NodeStatus struct {
 	Since   *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=since,proto3" json:"since,omitempty"`
 	Version string                 `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	// All listeners, the main one first. Empty if unknown.
-	Listeners     []*v1.ListenerStatus `protobuf:"bytes,160,rep,name=listeners,proto3" json:"listeners,omitempty"`
+	Listeners []*v1.ListenerStatus `protobuf:"bytes,160,rep,name=listeners,proto3" json:"listeners,omitempty"`
+	// The node's IP address as seen by its control node. Empty if unknown.
+	Host string `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`
+	// The address at which the node expects gossip.
+	GossipAddress string `protobuf:"bytes,11,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2437,6 +2441,20 @@ func (x *NodeStatus) GetListeners() []*v1.ListenerStatus {
 		return x.Listeners
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *NodeStatus) GetGossipAddress() string {
+	if x != nil {
+		return x.GossipAddress
+	}
+	return ""
 }
 
 type GetConfigRequest struct {
@@ -3253,7 +3271,9 @@ type CertificateSummary struct {
 	State  string `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
 	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The names of the connected nodes that serve it, sorted.
-	Nodes         []string `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Nodes []string `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The last attempt to renew the certificate failed.
+	RenewalFailed bool `protobuf:"varint,9,opt,name=renewal_failed,json=renewalFailed,proto3" json:"renewal_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3342,6 +3362,13 @@ func (x *CertificateSummary) GetNodes() []string {
 		return x.Nodes
 	}
 	return nil
+}
+
+func (x *CertificateSummary) GetRenewalFailed() bool {
+	if x != nil {
+		return x.RenewalFailed
+	}
+	return false
 }
 
 type ListControlsRequest struct {
@@ -4291,7 +4318,9 @@ func (x *ExplainedBackend) GetReason() string {
 type ListFailuresRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The maximum number of requests of each kind, up to 100.
-	Limit         uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If set, only this route's requests are listed. "none" selects the requests without a route.
+	Route         string `protobuf:"bytes,2,opt,name=route,proto3" json:"route,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4331,6 +4360,13 @@ func (x *ListFailuresRequest) GetLimit() uint32 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *ListFailuresRequest) GetRoute() string {
+	if x != nil {
+		return x.Route
+	}
+	return ""
 }
 
 // ListFailuresResponse lists the newest requests first.
@@ -5576,7 +5612,11 @@ type PurgeResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Delivery *Delivery              `protobuf:"bytes,1,opt,name=delivery,proto3" json:"delivery,omitempty"`
 	// Registered nodes that are not connected. They apply the purge when they reconnect.
-	Disconnected  []string `protobuf:"bytes,2,rep,name=disconnected,proto3" json:"disconnected,omitempty"`
+	Disconnected []string `protobuf:"bytes,2,rep,name=disconnected,proto3" json:"disconnected,omitempty"`
+	// The number of responses that the nodes removed, and the number of nodes that reported it. Versions before 0.4.0
+	// do not.
+	Removed       uint64 `protobuf:"varint,3,opt,name=removed,proto3" json:"removed,omitempty"`
+	CountedNodes  uint32 `protobuf:"varint,4,opt,name=counted_nodes,json=countedNodes,proto3" json:"counted_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5623,6 +5663,20 @@ func (x *PurgeResponse) GetDisconnected() []string {
 		return x.Disconnected
 	}
 	return nil
+}
+
+func (x *PurgeResponse) GetRemoved() uint64 {
+	if x != nil {
+		return x.Removed
+	}
+	return 0
+}
+
+func (x *PurgeResponse) GetCountedNodes() uint32 {
+	if x != nil {
+		return x.CountedNodes
+	}
+	return 0
 }
 
 type BeginMaintenanceRequest struct {
@@ -6011,7 +6065,7 @@ var File_pyserve_operator_v1_operator_proto protoreflect.FileDescriptor
 
 const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/operator/v1/operator.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\x1fpyserve/operator/v1/purge.proto\x1a\x1fpyserve/operator/v1/teams.proto\x1a\"pyserve/operator/v1/services.proto\x1a!pyserve/operator/v1/traffic.proto\"2\n" +
+	"\"pyserve/operator/v1/operator.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\"pyserve/operator/v1/problems.proto\x1a\x1fpyserve/operator/v1/purge.proto\x1a\x1fpyserve/operator/v1/teams.proto\x1a\"pyserve/operator/v1/services.proto\x1a!pyserve/operator/v1/traffic.proto\"2\n" +
 	"\bFilePart\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"\x8f\x03\n" +
@@ -6143,7 +6197,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x05notes\x18\x05 \x03(\tR\x05notes\x12'\n" +
 	"\x0fcluster_version\x182 \x01(\rR\x0eclusterVersion\x12F\n" +
 	"\rstale_sources\x18\xa4\x03 \x03(\v2 .pyserve.operator.v1.StaleSourceR\fstaleSources\x12\x19\n" +
-	"\acluster\x18\x88\x04 \x01(\tR\acluster\"\xbb\x02\n" +
+	"\acluster\x18\x88\x04 \x01(\tR\acluster\"\xf6\x02\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -6155,7 +6209,10 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04note\x18\a \x01(\tR\x04note\x120\n" +
 	"\x05since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
 	"\aversion\x18\t \x01(\tR\aversion\x12?\n" +
-	"\tlisteners\x18\xa0\x01 \x03(\v2 .pyserve.fleet.v1.ListenerStatusR\tlisteners\".\n" +
+	"\tlisteners\x18\xa0\x01 \x03(\v2 .pyserve.fleet.v1.ListenerStatusR\tlisteners\x12\x12\n" +
+	"\x04host\x18\n" +
+	" \x01(\tR\x04host\x12%\n" +
+	"\x0egossip_address\x18\v \x01(\tR\rgossipAddress\".\n" +
 	"\x10GetConfigRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"[\n" +
 	"\x11GetConfigResponse\x12\x1a\n" +
@@ -6219,7 +6276,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\fcertificates\x18\x01 \x03(\v2'.pyserve.operator.v1.CertificateSummaryR\fcertificates\"-\n" +
 	"\x17RenewCertificateRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x1a\n" +
-	"\x18RenewCertificateResponse\"\xec\x01\n" +
+	"\x18RenewCertificateResponse\"\x93\x02\n" +
 	"\x12CertificateSummary\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x16\n" +
 	"\x06issuer\x18\x02 \x01(\tR\x06issuer\x12\x16\n" +
@@ -6228,7 +6285,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\tR\x06source\x12\x14\n" +
 	"\x05state\x18\x06 \x01(\tR\x05state\x12\x16\n" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x14\n" +
-	"\x05nodes\x18\b \x03(\tR\x05nodes\"+\n" +
+	"\x05nodes\x18\b \x03(\tR\x05nodes\x12%\n" +
+	"\x0erenewal_failed\x18\t \x01(\bR\rrenewalFailed\"+\n" +
 	"\x13ListControlsRequest\x12\x14\n" +
 	"\x05local\x18\x01 \x01(\bR\x05local\"W\n" +
 	"\x14ListControlsResponse\x12?\n" +
@@ -6294,9 +6352,10 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x10ExplainedBackend\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"+\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"A\n" +
 	"\x13ListFailuresRequest\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"\x90\x01\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x14\n" +
+	"\x05route\x18\x02 \x01(\tR\x05route\"\x90\x01\n" +
 	"\x14ListFailuresResponse\x12:\n" +
 	"\x06failed\x18\x01 \x03(\v2\".pyserve.operator.v1.ListedFailureR\x06failed\x12<\n" +
 	"\arefused\x18\x02 \x03(\v2\".pyserve.operator.v1.ListedFailureR\arefused\"^\n" +
@@ -6372,10 +6431,12 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\bdelivery\x18\x01 \x01(\v2\x1d.pyserve.operator.v1.DeliveryR\bdelivery\x12\x18\n" +
 	"\aremoved\x18\x02 \x03(\tR\aremoved\x12\x12\n" +
 	"\x04open\x18\x03 \x01(\x04R\x04open\x12\x1a\n" +
-	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"n\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\xad\x01\n" +
 	"\rPurgeResponse\x129\n" +
 	"\bdelivery\x18\x01 \x01(\v2\x1d.pyserve.operator.v1.DeliveryR\bdelivery\x12\"\n" +
-	"\fdisconnected\x18\x02 \x03(\tR\fdisconnected\"v\n" +
+	"\fdisconnected\x18\x02 \x03(\tR\fdisconnected\x12\x18\n" +
+	"\aremoved\x18\x03 \x01(\x04R\aremoved\x12#\n" +
+	"\rcounted_nodes\x18\x04 \x01(\rR\fcountedNodes\"v\n" +
 	"\x17BeginMaintenanceRequest\x12\x14\n" +
 	"\x05route\x18\x01 \x01(\tR\x05route\x12/\n" +
 	"\x05lasts\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lasts\x12\x14\n" +
@@ -6428,7 +6489,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x15APPLY_OUTCOME_REFUSED\x10\x03\x12\x1c\n" +
 	"\x18APPLY_OUTCOME_INCOMPLETE\x10\x04\x12\x19\n" +
 	"\x15APPLY_OUTCOME_DRY_RUN\x10\x05\x12\x1a\n" +
-	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xe5\"\n" +
+	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xca#\n" +
 	"\bOperator\x12O\n" +
 	"\x05Apply\x12!.pyserve.operator.v1.ApplyRequest\x1a\x1f.pyserve.operator.v1.ApplyEvent(\x010\x01\x12M\n" +
 	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12]\n" +
@@ -6436,7 +6497,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"GetCluster\x12&.pyserve.operator.v1.GetClusterRequest\x1a'.pyserve.operator.v1.GetClusterResponse\x12f\n" +
 	"\rRenameCluster\x12).pyserve.operator.v1.RenameClusterRequest\x1a*.pyserve.operator.v1.RenameClusterResponse\x12Z\n" +
 	"\tGetStatus\x12%.pyserve.operator.v1.GetStatusRequest\x1a&.pyserve.operator.v1.GetStatusResponse\x12^\n" +
-	"\vWatchStatus\x12%.pyserve.operator.v1.GetStatusRequest\x1a&.pyserve.operator.v1.GetStatusResponse0\x01\x12\\\n" +
+	"\vWatchStatus\x12%.pyserve.operator.v1.GetStatusRequest\x1a&.pyserve.operator.v1.GetStatusResponse0\x01\x12c\n" +
+	"\fListProblems\x12(.pyserve.operator.v1.ListProblemsRequest\x1a).pyserve.operator.v1.ListProblemsResponse\x12\\\n" +
 	"\tGetConfig\x12%.pyserve.operator.v1.GetConfigRequest\x1a&.pyserve.operator.v1.GetConfigResponse0\x01\x12_\n" +
 	"\n" +
 	"ListRoutes\x12&.pyserve.operator.v1.ListRoutesRequest\x1a'.pyserve.operator.v1.ListRoutesResponse0\x01\x12e\n" +
@@ -6607,26 +6669,28 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*v1.Sample)(nil),                 // 105: pyserve.fleet.v1.Sample
 	(*v1.Evidence)(nil),               // 106: pyserve.fleet.v1.Evidence
 	(*v1.Maintenance)(nil),            // 107: pyserve.fleet.v1.Maintenance
-	(*GetTrafficRequest)(nil),         // 108: pyserve.operator.v1.GetTrafficRequest
-	(*GetTrafficHistoryRequest)(nil),  // 109: pyserve.operator.v1.GetTrafficHistoryRequest
-	(*GetRoutePoliciesRequest)(nil),   // 110: pyserve.operator.v1.GetRoutePoliciesRequest
-	(*ListServicesRequest)(nil),       // 111: pyserve.operator.v1.ListServicesRequest
-	(*AddMembersRequest)(nil),         // 112: pyserve.operator.v1.AddMembersRequest
-	(*RemoveMembersRequest)(nil),      // 113: pyserve.operator.v1.RemoveMembersRequest
-	(*ReplaceMembersRequest)(nil),     // 114: pyserve.operator.v1.ReplaceMembersRequest
-	(*PurgeRequest)(nil),              // 115: pyserve.operator.v1.PurgeRequest
-	(*CreateTeamRequest)(nil),         // 116: pyserve.operator.v1.CreateTeamRequest
-	(*UpdateTeamRequest)(nil),         // 117: pyserve.operator.v1.UpdateTeamRequest
-	(*DeleteTeamRequest)(nil),         // 118: pyserve.operator.v1.DeleteTeamRequest
-	(*ListTeamsRequest)(nil),          // 119: pyserve.operator.v1.ListTeamsRequest
-	(*GetTrafficResponse)(nil),        // 120: pyserve.operator.v1.GetTrafficResponse
-	(*GetTrafficHistoryResponse)(nil), // 121: pyserve.operator.v1.GetTrafficHistoryResponse
-	(*GetRoutePoliciesResponse)(nil),  // 122: pyserve.operator.v1.GetRoutePoliciesResponse
-	(*ListServicesResponse)(nil),      // 123: pyserve.operator.v1.ListServicesResponse
-	(*CreateTeamResponse)(nil),        // 124: pyserve.operator.v1.CreateTeamResponse
-	(*UpdateTeamResponse)(nil),        // 125: pyserve.operator.v1.UpdateTeamResponse
-	(*DeleteTeamResponse)(nil),        // 126: pyserve.operator.v1.DeleteTeamResponse
-	(*ListTeamsResponse)(nil),         // 127: pyserve.operator.v1.ListTeamsResponse
+	(*ListProblemsRequest)(nil),       // 108: pyserve.operator.v1.ListProblemsRequest
+	(*GetTrafficRequest)(nil),         // 109: pyserve.operator.v1.GetTrafficRequest
+	(*GetTrafficHistoryRequest)(nil),  // 110: pyserve.operator.v1.GetTrafficHistoryRequest
+	(*GetRoutePoliciesRequest)(nil),   // 111: pyserve.operator.v1.GetRoutePoliciesRequest
+	(*ListServicesRequest)(nil),       // 112: pyserve.operator.v1.ListServicesRequest
+	(*AddMembersRequest)(nil),         // 113: pyserve.operator.v1.AddMembersRequest
+	(*RemoveMembersRequest)(nil),      // 114: pyserve.operator.v1.RemoveMembersRequest
+	(*ReplaceMembersRequest)(nil),     // 115: pyserve.operator.v1.ReplaceMembersRequest
+	(*PurgeRequest)(nil),              // 116: pyserve.operator.v1.PurgeRequest
+	(*CreateTeamRequest)(nil),         // 117: pyserve.operator.v1.CreateTeamRequest
+	(*UpdateTeamRequest)(nil),         // 118: pyserve.operator.v1.UpdateTeamRequest
+	(*DeleteTeamRequest)(nil),         // 119: pyserve.operator.v1.DeleteTeamRequest
+	(*ListTeamsRequest)(nil),          // 120: pyserve.operator.v1.ListTeamsRequest
+	(*ListProblemsResponse)(nil),      // 121: pyserve.operator.v1.ListProblemsResponse
+	(*GetTrafficResponse)(nil),        // 122: pyserve.operator.v1.GetTrafficResponse
+	(*GetTrafficHistoryResponse)(nil), // 123: pyserve.operator.v1.GetTrafficHistoryResponse
+	(*GetRoutePoliciesResponse)(nil),  // 124: pyserve.operator.v1.GetRoutePoliciesResponse
+	(*ListServicesResponse)(nil),      // 125: pyserve.operator.v1.ListServicesResponse
+	(*CreateTeamResponse)(nil),        // 126: pyserve.operator.v1.CreateTeamResponse
+	(*UpdateTeamResponse)(nil),        // 127: pyserve.operator.v1.UpdateTeamResponse
+	(*DeleteTeamResponse)(nil),        // 128: pyserve.operator.v1.DeleteTeamResponse
+	(*ListTeamsResponse)(nil),         // 129: pyserve.operator.v1.ListTeamsResponse
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	98,  // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
@@ -6706,92 +6770,94 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	31,  // 74: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
 	33,  // 75: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
 	33,  // 76: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	36,  // 77: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
-	38,  // 78: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
-	41,  // 79: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
-	45,  // 80: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	47,  // 81: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
-	50,  // 82: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	53,  // 83: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	55,  // 84: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	24,  // 85: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	26,  // 86: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	59,  // 87: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	60,  // 88: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	74,  // 89: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	94,  // 90: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	64,  // 91: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	67,  // 92: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	108, // 93: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
-	109, // 94: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
-	110, // 95: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
-	70,  // 96: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	72,  // 97: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	81,  // 98: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	83,  // 99: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	111, // 100: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
-	112, // 101: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
-	113, // 102: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
-	114, // 103: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
-	88,  // 104: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	90,  // 105: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	115, // 106: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
-	92,  // 107: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	76,  // 108: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	116, // 109: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
-	117, // 110: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
-	118, // 111: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
-	119, // 112: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
-	8,   // 113: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 114: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	78,  // 115: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 116: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	23,  // 117: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	30,  // 118: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
-	32,  // 119: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
-	34,  // 120: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	34,  // 121: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	37,  // 122: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	39,  // 123: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	42,  // 124: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	46,  // 125: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	48,  // 126: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	51,  // 127: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	54,  // 128: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	56,  // 129: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	25,  // 130: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	27,  // 131: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 132: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	61,  // 133: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	75,  // 134: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	95,  // 135: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	65,  // 136: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	68,  // 137: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	120, // 138: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
-	121, // 139: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
-	122, // 140: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
-	71,  // 141: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	73,  // 142: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	82,  // 143: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	84,  // 144: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	123, // 145: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	86,  // 146: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 147: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 148: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	89,  // 149: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	91,  // 150: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	87,  // 151: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
-	93,  // 152: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	77,  // 153: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	124, // 154: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
-	125, // 155: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
-	126, // 156: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
-	127, // 157: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
-	9,   // 158: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 159: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	79,  // 160: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	116, // [116:161] is the sub-list for method output_type
-	71,  // [71:116] is the sub-list for method input_type
+	108, // 77: pyserve.operator.v1.Operator.ListProblems:input_type -> pyserve.operator.v1.ListProblemsRequest
+	36,  // 78: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
+	38,  // 79: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
+	41,  // 80: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
+	45,  // 81: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
+	47,  // 82: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
+	50,  // 83: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	53,  // 84: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	55,  // 85: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	24,  // 86: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	26,  // 87: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	59,  // 88: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	60,  // 89: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	74,  // 90: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	94,  // 91: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	64,  // 92: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	67,  // 93: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	109, // 94: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
+	110, // 95: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
+	111, // 96: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
+	70,  // 97: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	72,  // 98: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	81,  // 99: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	83,  // 100: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	112, // 101: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
+	113, // 102: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
+	114, // 103: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
+	115, // 104: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
+	88,  // 105: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	90,  // 106: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	116, // 107: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
+	92,  // 108: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	76,  // 109: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	117, // 110: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
+	118, // 111: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
+	119, // 112: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
+	120, // 113: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
+	8,   // 114: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 115: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	78,  // 116: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 117: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	23,  // 118: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	30,  // 119: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	32,  // 120: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	34,  // 121: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	34,  // 122: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	121, // 123: pyserve.operator.v1.Operator.ListProblems:output_type -> pyserve.operator.v1.ListProblemsResponse
+	37,  // 124: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	39,  // 125: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	42,  // 126: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	46,  // 127: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	48,  // 128: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	51,  // 129: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	54,  // 130: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	56,  // 131: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	25,  // 132: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	27,  // 133: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 134: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	61,  // 135: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	75,  // 136: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	95,  // 137: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	65,  // 138: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	68,  // 139: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	122, // 140: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
+	123, // 141: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
+	124, // 142: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
+	71,  // 143: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	73,  // 144: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	82,  // 145: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	84,  // 146: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	125, // 147: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	86,  // 148: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 149: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 150: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	89,  // 151: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	91,  // 152: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	87,  // 153: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
+	93,  // 154: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	77,  // 155: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	126, // 156: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
+	127, // 157: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
+	128, // 158: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
+	129, // 159: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
+	9,   // 160: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 161: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	79,  // 162: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	117, // [117:163] is the sub-list for method output_type
+	71,  // [71:117] is the sub-list for method input_type
 	71,  // [71:71] is the sub-list for extension type_name
 	71,  // [71:71] is the sub-list for extension extendee
 	0,   // [0:71] is the sub-list for field type_name
@@ -6802,6 +6868,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 	if File_pyserve_operator_v1_operator_proto != nil {
 		return
 	}
+	file_pyserve_operator_v1_problems_proto_init()
 	file_pyserve_operator_v1_purge_proto_init()
 	file_pyserve_operator_v1_teams_proto_init()
 	file_pyserve_operator_v1_services_proto_init()

@@ -27,6 +27,7 @@ const (
 	Operator_RenameCluster_FullMethodName     = "/pyserve.operator.v1.Operator/RenameCluster"
 	Operator_GetStatus_FullMethodName         = "/pyserve.operator.v1.Operator/GetStatus"
 	Operator_WatchStatus_FullMethodName       = "/pyserve.operator.v1.Operator/WatchStatus"
+	Operator_ListProblems_FullMethodName      = "/pyserve.operator.v1.Operator/ListProblems"
 	Operator_GetConfig_FullMethodName         = "/pyserve.operator.v1.Operator/GetConfig"
 	Operator_ListRoutes_FullMethodName        = "/pyserve.operator.v1.Operator/ListRoutes"
 	Operator_ListBackends_FullMethodName      = "/pyserve.operator.v1.Operator/ListBackends"
@@ -87,6 +88,8 @@ type OperatorClient interface {
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
 	// WatchStatus sends the status immediately and after each change.
 	WatchStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetStatusResponse], error)
+	// ListProblems returns what is wrong with the cluster. Nodes, and control nodes before 0.4.0, lack it.
+	ListProblems(ctx context.Context, in *ListProblemsRequest, opts ...grpc.CallOption) (*ListProblemsResponse, error)
 	// GetConfig returns the active config file, in parts.
 	GetConfig(ctx context.Context, in *GetConfigRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetConfigResponse], error)
 	// ListRoutes returns the routes of the active bundle, in parts.
@@ -261,6 +264,16 @@ func (c *operatorClient) WatchStatus(ctx context.Context, in *GetStatusRequest, 
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_WatchStatusClient = grpc.ServerStreamingClient[GetStatusResponse]
+
+func (c *operatorClient) ListProblems(ctx context.Context, in *ListProblemsRequest, opts ...grpc.CallOption) (*ListProblemsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListProblemsResponse)
+	err := c.cc.Invoke(ctx, Operator_ListProblems_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *operatorClient) GetConfig(ctx context.Context, in *GetConfigRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetConfigResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -752,6 +765,8 @@ type OperatorServer interface {
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
 	// WatchStatus sends the status immediately and after each change.
 	WatchStatus(*GetStatusRequest, grpc.ServerStreamingServer[GetStatusResponse]) error
+	// ListProblems returns what is wrong with the cluster. Nodes, and control nodes before 0.4.0, lack it.
+	ListProblems(context.Context, *ListProblemsRequest) (*ListProblemsResponse, error)
 	// GetConfig returns the active config file, in parts.
 	GetConfig(*GetConfigRequest, grpc.ServerStreamingServer[GetConfigResponse]) error
 	// ListRoutes returns the routes of the active bundle, in parts.
@@ -869,6 +884,9 @@ func (UnimplementedOperatorServer) GetStatus(context.Context, *GetStatusRequest)
 }
 func (UnimplementedOperatorServer) WatchStatus(*GetStatusRequest, grpc.ServerStreamingServer[GetStatusResponse]) error {
 	return status.Error(codes.Unimplemented, "method WatchStatus not implemented")
+}
+func (UnimplementedOperatorServer) ListProblems(context.Context, *ListProblemsRequest) (*ListProblemsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListProblems not implemented")
 }
 func (UnimplementedOperatorServer) GetConfig(*GetConfigRequest, grpc.ServerStreamingServer[GetConfigResponse]) error {
 	return status.Error(codes.Unimplemented, "method GetConfig not implemented")
@@ -1086,6 +1104,24 @@ func _Operator_WatchStatus_Handler(srv interface{}, stream grpc.ServerStream) er
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_WatchStatusServer = grpc.ServerStreamingServer[GetStatusResponse]
+
+func _Operator_ListProblems_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListProblemsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).ListProblems(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_ListProblems_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).ListProblems(ctx, req.(*ListProblemsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _Operator_GetConfig_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(GetConfigRequest)
@@ -1744,6 +1780,10 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetStatus",
 			Handler:    _Operator_GetStatus_Handler,
+		},
+		{
+			MethodName: "ListProblems",
+			Handler:    _Operator_ListProblems_Handler,
 		},
 		{
 			MethodName: "RenewCertificate",

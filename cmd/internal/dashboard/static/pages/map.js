@@ -6,6 +6,7 @@ import {
   backendHealth,
   backendsByRoute,
   endpointsOf,
+  hostsOf,
   rankedRoutes,
   routeHealth,
   routeRates,
@@ -50,7 +51,7 @@ function graph(routes) {
     const box = add(1, route.name, null, () => ({
       href: url('route', { name: route.name }),
       health: routeHealth(route.name),
-      note: [rates && `${format.rate(rates.requests)} req/s`, route.answer].filter(Boolean).join(' · '),
+      note: [hostsOf(route), rates && `${format.rate(rates.requests)} req/s`, route.answer].filter(Boolean).join(' · '),
     }));
     for (const name of route.listeners.length > 0 ? route.listeners : ['main'])
       box.parents.add(add(0, name, null, () => listener(name)));

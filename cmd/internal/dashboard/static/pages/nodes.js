@@ -34,7 +34,7 @@ const controls = () =>
       );
 
 export function nodesPage() {
-  const render = list('node', n => `${n.name} ${n.state} ${n.listen} ${n.version} ${n.note}`);
+  const render = list('node', n => `${n.name} ${n.state} ${n.address} ${n.version} ${n.note}`);
   return () => [
     header({ title: 'Nodes', about: 'Nodes serve traffic. Control nodes store and distribute the config.' }),
     problemsAt('nodes'),
@@ -51,7 +51,7 @@ export function nodesPage() {
         { title: 'Node', type: 'grow', sort: n => n.name, cell: n => [nodeLink(n.name), n.note && h('small', n.note)] },
         { title: 'State', sort: n => severity(healthOf(n.state)), cell: n => status(healthOf(n.state)) },
         { title: 'Revision', type: 'wide soft', sort: n => n.revision, cell: revisionOf },
-        { title: 'Address', type: 'wide soft', sort: n => n.listen, cell: n => n.listen },
+        { title: 'Address', type: 'wide soft', sort: n => n.address, cell: n => n.address },
         { title: 'Version', type: 'wide soft', sort: n => n.version, cell: n => n.version },
         {
           title: 'Connections',
@@ -86,7 +86,7 @@ export function nodePage(signal) {
             ['Revision', revisionOf(node)],
             [
               'Listeners',
-              node.listeners.length > 0 && node.listeners.map(l => h('div', l.listen, tag(l.name), l.tls && tag('TLS'))),
+              node.listeners.length > 0 && node.listeners.map(l => h('div', l.address, tag(l.name), l.tls && tag('TLS'))),
             ],
             ['Gossip', node.gossip && status(healthOf(node.gossip))],
             ['State changed', time(node.since)],

@@ -3,6 +3,7 @@ import {
   backendsByAddress,
   endpointsOf,
   healthOf,
+  hostsOf,
   own,
   rankedRoutes,
   routeHealth,
@@ -157,7 +158,7 @@ function topRoutes() {
       ? noRoutes()
       : table(
           [
-            { title: 'Route', type: 'grow', cell: r => routeLink(r.name) },
+            { title: 'Route', type: 'grow', cell: r => [routeLink(r.name), hostsOf(r) && h('small', hostsOf(r))] },
             { title: 'Health', cell: r => status(routeHealth(r.name)) },
             ...rateColumns(r => routeRates(r.name)),
           ],

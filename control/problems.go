@@ -1,0 +1,65 @@
+package control
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/control/problems"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+const (
+	// The leader checks for problems every checkInterval, and soon after a change, so that it knows when each began.
+	checkInterval = 4 * time.Second
+	// checkPause times the duration of a check is the minimum pause, which bounds the cost in a large cluster.
+	checkPause = 20
+	// checkQueryTimeout bounds all of a check's queries to nodes.
+	checkQueryTimeout = time.Second
+)
+
+// Observe records traffic and problems until ctx is done.
+func (c *Control) Observe(ctx context.Context) {
+	var poller sync.WaitGroup
+	defer poller.Wait()
+	poller.Go(func() { c.Traffic.Run(ctx) })
+	for ctx.Err() == nil {
+		changed, began := c.store.Changed(), time.Now()
+		if c.Leadership.IsFollower() {
+			c.monitor.Reset()
+		} else {
+			c.Problems(ctx, c.Traffic.Current(began))
+		}
+		select {
+		case <-time.After(max(checkPause*time.Since(began), checkInterval/16)):
+		case <-ctx.Done():
+		}
+		select {
+		case <-changed:
+		case <-time.After(checkInterval - time.Since(began)):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Problems checks the cluster, and returns its problems and notices, which the caller must not modify.
+func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficResponse) []*problems.Finding {
+	s := &problems.State{Failed: map[string]error{}, Traffic: traffic}
+	var err error
+	if s.Backends, err = c.Backends.List(); err != nil {
+		s.Failed[problems.RouteDown] = err
+	}
+	s.Now, s.Status, s.Controls = c.Now(), c.Status.Nodes(), c.Status.Controls()
+	s.Config, _ = c.Revisions.Resources(c.store.Active()) // Backends.List has reported the error
+	s.Certificates, s.Maintenance = c.Certificates.List(), c.OutOfService.InMaintenance()
+	s.Rollout, s.Revisions = c.Waves.Status(), c.Revisions.List(0)
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkQueryTimeout) // the result is shared
+	defer cancel()
+	s.Ask = func(node string, query *fleetv1.NodeCommand) *fleetv1.NodeResult {
+		result, _ := c.Commands.Send(ctx, node, query)
+		return result
+	}
+	return c.monitor.Update(s)
+}

@@ -1,0 +1,188 @@
+package problems
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+const (
+	// gossipDelay allows for a member that has just started, or whose peers have.
+	gossipDelay = 20 * time.Second
+	// updateDelay allows for a node that is still switching to a new revision.
+	updateDelay = 10 * time.Second
+)
+
+func (u *update) checkControls() {
+	const effect = "the config cannot be changed and certificates are not renewed"
+	hasRole := func(c *operatorv1.ControlSummary) bool { return c.GetRole() != "" } // nodes report no roles
+	switch {
+	case len(u.Controls) == 0:
+	case slices.ContainsFunc(u.Controls, func(c *operatorv1.ControlSummary) bool { return c.GetRole() == "leader" }):
+	case slices.ContainsFunc(u.Controls, hasRole):
+		u.add(&Finding{
+			Kind: NoLeader, Severity: Critical, Title: "The control nodes have no leader",
+			Detail: effect + "; see pyservectl get controls",
+		})
+	case !slices.ContainsFunc(u.Controls, (*operatorv1.ControlSummary).GetReachable):
+		u.add(&Finding{Kind: NoLeader, Severity: Critical, Title: "The node cannot reach a control node", Detail: effect})
+	}
+	for _, c := range u.Controls {
+		if hasRole(c) && !c.GetReachable() {
+			u.add(&Finding{
+				Kind: Control, Subject: c.GetName(), Severity: Warning, Notice: true,
+				Title: "Control node " + c.GetName() + " is unreachable", Detail: c.GetAddress(),
+			})
+		}
+	}
+}
+
+func (u *update) checkCertificates() {
+	for _, row := range u.Certificates {
+		var title, what string
+		severity, expires := Warning, formatTime(row.GetExpires())
+		switch state := row.GetState(); {
+		case state == "failed":
+			severity, title, what = Critical, "could not be issued", "could not be issued"
+		case state == "expired":
+			severity, title, what = Critical, "has expired", "expired at "+expires
+		case state == "expiring", row.GetRenewalFailed():
+			title, what = "expires soon", "expires at "+expires
+		case state == "pending" && row.GetExpires() != nil: // no expiry means that the first order is in progress
+			title, what = "is not valid yet", "is not valid yet"
+		default:
+			continue
+		}
+		name := "serial " + row.GetSerial()
+		if len(row.GetNames()) > 0 {
+			name = row.GetNames()[0]
+		}
+		message := strings.TrimSuffix(fmt.Sprintf("the certificate for %s %s: %s", name, what, row.GetReason()), ": ")
+		u.add(&Finding{
+			Kind: Certificate, Subject: name, Severity: severity,
+			Title: "The certificate for " + name + " " + title, Detail: message, Message: message,
+		})
+	}
+}
+
+func (u *update) checkNodes() {
+	if u.Status == nil {
+		return
+	}
+	serving := 0
+	for _, n := range u.Status.GetNodes() {
+		report := func(delay time.Duration, severity, what string) {
+			u.addAfter(delay, &Finding{
+				Kind: Node, Subject: n.GetName(), Severity: severity, Notice: true,
+				Title: "Node " + n.GetName() + " " + what, Detail: n.GetNote(),
+			})
+		}
+		switch n.GetState() {
+		case "ready":
+			serving++
+			switch {
+			case n.GetNote() == "", n.GetGossip() != "alive": // checkGossip reports the note
+			case n.GetRevision() < u.Status.GetRevision() || u.rollingOut():
+				report(updateDelay, Warning, "is behind")
+			default:
+				report(0, Warning, "reports a problem")
+			}
+		case "disconnected":
+			report(0, Warning, "is disconnected")
+		case "rejected":
+			serving++
+			report(0, Warning, "rejected the config")
+		case "draining":
+			report(0, Info, "is draining")
+		case "joining":
+			if u.Status.GetRevision() > 0 {
+				report(0, Info, "is joining")
+			}
+		}
+	}
+	notice := func(kind, severity, title, detail string) {
+		u.add(&Finding{Kind: kind, Severity: severity, Notice: true, Title: title, Detail: detail})
+	}
+	switch {
+	case u.Status.GetRevision() == 0:
+		notice(NoConfig, Info, "No config has been applied yet", "run pyservectl apply FILE")
+	case len(u.Status.GetNodes()) == 0:
+		notice(NoNodes, Warning, "No node has enrolled yet", "run pyserve node --token-file join-token")
+	case serving == 0:
+		notice(NoNodes, Critical, "No connected node is ready", "disconnected nodes may still serve their last config")
+	}
+}
+
+// checkGossip reports connected members that gossip does not reach. A single node shares nothing with other
+// nodes, so its gossip is only worth a notice.
+func (u *update) checkGossip() {
+	nodes := slices.DeleteFunc(slices.Clone(u.Status.GetNodes()), func(n *operatorv1.NodeStatus) bool {
+		return n.GetState() == "disconnected" || n.GetState() == "left"
+	})
+	const advice = "open the gossip port for TCP and UDP, and check --gossip and --advertise-gossip"
+	for _, n := range nodes {
+		if state := n.GetGossip(); state != "suspect" && state != "dead" {
+			continue
+		}
+		f := &Finding{
+			Kind: Gossip, Subject: n.GetName(), Severity: Warning, Title: "Gossip does not reach node " + n.GetName(),
+			Detail: "cluster-wide limits and health checks are not shared; " + advice,
+		}
+		if address := n.GetGossipAddress(); address != "" {
+			f.Title += " at " + address
+		}
+		if u.updated.IsZero() { // a one-time check cannot wait for the delay
+			f.Since = n.GetSince()
+		}
+		if len(nodes) == 1 {
+			f.Severity, f.Notice, f.Detail = Info, true, "this matters once there are more nodes; "+advice
+		}
+		u.addAfter(gossipDelay, f)
+	}
+	for _, c := range u.Controls {
+		if c.GetRole() == "follower" && c.GetReachable() && c.GetGossip() == "dead" {
+			host, _, _ := net.SplitHostPort(c.GetAddress())
+			u.addAfter(gossipDelay, &Finding{
+				Kind: Gossip, Subject: c.GetName(), Severity: Warning,
+				Title: "Gossip does not reach control node " + c.GetName() + " on " + host, Detail: advice,
+			})
+		}
+	}
+}
+
+func (u *update) checkRollout() {
+	r := u.Rollout
+	f := &Finding{Kind: Rollout, Subject: fmt.Sprint("revision ", r.GetRevision()), Severity: Warning, Notice: true}
+	f.Revision = r.GetRevision()
+	progress := join(fmt.Sprintf("wave %d of %d, on %d of %d nodes", r.GetWave(), r.GetWaves(), r.GetNew(),
+		r.GetNew()+r.GetOld()), r.GetReason())
+	switch state := r.GetState(); {
+	case state == "running":
+		f.Severity, f.Title, f.Detail = Info, fmt.Sprintf("Revision %d is rolling out", f.Revision), progress
+	case state == "paused":
+		f.Title, f.Detail = fmt.Sprintf("The rollout of revision %d is paused", f.Revision), progress
+	case state == "rolled_back" && f.Revision > u.Status.GetRevision():
+		f.Title, f.Detail = fmt.Sprintf("Revision %d was rolled back", f.Revision), r.GetReason()
+	default:
+		return
+	}
+	u.add(f)
+}
+
+func (u *update) checkNotes() {
+	for _, kind := range slices.Sorted(maps.Keys(u.Failed)) {
+		u.add(&Finding{
+			Kind: CheckFailed, Subject: kind, Severity: Warning, Title: "Cannot check for " + kind,
+			Detail: u.Failed[kind].Error(),
+		})
+	}
+	for _, note := range u.Status.GetNotes() {
+		u.add(&Finding{Kind: Note, Severity: Info, Notice: true, Title: cmp.Or(note, "Note"), Message: note})
+	}
+}
