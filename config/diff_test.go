@@ -50,9 +50,9 @@ func TestDiff(t *testing.T) {
 			route + "retries: {}\n  compression: {min_bytes: 2KiB}\n  cache: true"},
 		"config keys and units": {"{path: /api, cache: true}",
 			"{path: /api, max_body_bytes: 10MiB, rate_limit: {requests: 5, key: 'header:X-A'}, retries: {on: [5xx, unavailable]}}",
-			route + "rate_limit: {requests: 5, key: \"header:x-a\"}\n  max_body_bytes: 0 → 10MiB\n" +
+			route + "rate_limit: {requests: 5, key: \"header:x-a\"}\n  max_body_bytes: off → 10MiB\n" +
 				"  retries: {on: [unavailable, 5xx]}\n  cache: false"},
-		"slow start": {"{path: /api, slow_start: 1s}", "{path: /api}", route + "slow_start: 1s → 0s"},
+		"slow start": {"{path: /api, slow_start: 1s}", "{path: /api}", route + "slow_start: 1s → off"},
 		"interval":   {"{path: /api}", "{path: /api, health_check: {interval: 2s}}", route + "health_check: interval 5s → 2s"},
 		"probe": {"{path: /api}", "{path: /api, health_check: {type: http, expected_status: '200,404'}}",
 			route + "health_check: type tcp → http\n  health_check: path none → /\n  health_check: expected_status none → \"200,404\""},

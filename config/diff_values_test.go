@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -19,12 +20,31 @@ import (
 )
 
 // notInDiffs matches the keys whose values a diff cannot show: secrets, file names, which resources replace with
-// the content, keys that only select files or the cluster, and the Python server's keys, which become routes.
+// the content, keys that only select files, the cluster or the team, and the Python server's keys, which become routes.
+// It also matches keys without values of their own to vary: defaults, {literal: TEXT} and hook.
 var notInDiffs = regexp.MustCompile(`(_file|\.file|\.env|\.dir)$|\.error_pages$|\.tracing\.headers|` +
-	`^\.(cluster|include|variables|extensions)|^\.server\.(redirect_instructions|serve_static|static_dir)`)
+	`^\.(cluster|team|include|variables|extensions)|^\.server\.(redirect_instructions|serve_static|static_dir)|` +
+	`^\.server\.defaults$|\.(literal|hook)$`)
 
 // extraExamples contain the keys that cannot change alone in the manual's examples.
-var extraExamples = []string{}
+var extraExamples = []string{`server:
+  listeners: [{name: a, port: 81}, {name: ax, port: 82}, {name: b, port: 83}, {name: bx, port: 84}]
+  tcp: [{name: db, listener: b, backends: [db:5432]}]
+  dns: {names: [www.a.example.com], rfc2136: {server: ns.example.com, zone: a.example.com, secret_file: ./tsig.key}}
+  reverse_proxy:
+    - name: web
+      backends: [web:80]
+      listeners: [a]
+      methods: [GET]
+      match: exact
+      headers: {X-Version: {regex: ^v2}}
+      path: /web
+      cors: {origins: ["https://a.example"], methods: [GET]}
+      health_check: {type: http, expected_status: 204}
+`}
+
+// spellings lists the equivalent ways to write a Boolean.
+var spellings = map[string]string{"true": "true|on", "false": "false|off", "off": "false|off", "no": "false|off"}
 
 // For any two configs that differ in one non-secret value, the diff shows the new value. The test changes every
 // value of every example in the manual, and fails if that leaves a key untested.
@@ -50,9 +70,9 @@ func TestDiffShowsEveryNewValue(t *testing.T) {
 			r, _ := parse(text, files, today)
 			return r
 		}
-		before := resources()
+		before, problems := parse([]byte(example), files, today)
 		if before == nil {
-			t.Fatalf("invalid example:\n%s", example)
+			t.Fatalf("invalid example: %v\n%s", problems, example)
 		}
 		eachScalar([]map[string]any{schema}, document.Content[0], "", func(path string, shapes []map[string]any, n *yaml.Node) {
 			if notInDiffs.MatchString(path) || tests[path] >= 4 {
@@ -63,15 +83,20 @@ func TestDiffShowsEveryNewValue(t *testing.T) {
 			for _, value := range otherValues(random, original.Value, shapes) {
 				n.Value, n.Tag = value, ""
 				after := resources()
-				if after == nil || value == original.Value {
+				if after == nil || spelled(value) == spelled(original.Value) {
+					continue
+				}
+				got := changesText(diff.Resources(before, after))
+				if strings.Contains(got, model.Redacted+" changed") { // a header with the name of a credential
 					continue
 				}
 				tests[path]++
 				delete(untested, path)
-				if got := changesText(diff.Resources(before, after)); !showsValue(got, value) {
+				if !showsValue(got, value) {
 					t.Errorf("%s: %s → %s: the diff is\n%s", path, original.Value, value, got)
 				}
 				isDefault := slices.ContainsFunc(shapes, func(s map[string]any) bool { return fmt.Sprint(s["default"]) == value })
+				isDefault = isDefault || spelled(value) == spellings["false"]
 				if got := changesText(diff.Resources(nil, after)); !isDefault && !showsValue(got, value) {
 					t.Errorf("%s: %s is missing from\n%s", path, value, got)
 				}
@@ -88,7 +113,16 @@ func TestDiffShowsEveryNewValue(t *testing.T) {
 // showsValue reports whether value appears in a diff as a whole word, other than as an old or removed value.
 func showsValue(text, value string) bool {
 	text = regexp.MustCompile(`(?m)^removed .*(\n  .*)*|: - .*|\S+ →`).ReplaceAllString(text, "")
-	return regexp.MustCompile(`(?i)(^|\W)` + regexp.QuoteMeta(value) + `(\W|$)`).MatchString(text)
+	text = matchInName.Replace(text)
+	return regexp.MustCompile(`(?i)(^|\W)(` + spelled(value) + `)(\W|$)`).MatchString(text)
+}
+
+// matchInName spells out the match that the name of an unnamed route shows.
+var matchInName = strings.NewReplacer("route /", "route prefix /", " = /", " exact /", " ~ ", " regex ")
+
+// spelled returns a regex for the spellings of a value.
+func spelled(value string) string {
+	return cmp.Or(spellings[strings.ToLower(value)], regexp.QuoteMeta(value))
 }
 
 // eachScalar calls visit with each scalar below n, the path of its key in the schema, and the forms that it may have.
@@ -134,6 +168,10 @@ func otherValues(random *rand.Rand, value string, shapes []map[string]any) (valu
 	switch {
 	case value == "true" || value == "false":
 		return []string{"true", "false"}
+	case value == "GET":
+		return []string{"PUT"}
+	case value == "a.example.com":
+		return []string{"example.com"}
 	case values != nil:
 		return values
 	case strings.HasSuffix(value, "iB"):

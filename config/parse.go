@@ -320,6 +320,7 @@ func (r *reader) document(top value) *model.Resources {
 		return nil
 	}
 	if d.team.IsSet() {
+		r.NewSyntax = "`team`"
 		r.checkTeamKeys(top, "the config of team "+d.team.Value+" ("+r.LineOf(d.team.At)+")")
 	}
 	for name, node := range syntax.Pairs(top.Node) {
@@ -400,6 +401,7 @@ func (r *reader) document(top value) *model.Resources {
 	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
 	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, certificates, out)
 	out.Secrets, out.ControlSecrets, out.UsesEnv = r.secrets, r.controlSecrets, r.usesEnv
+	out.Guards.NewSyntax = r.NewSyntax
 	if r.ErrorCount() == 0 && !hasRoute {
 		r.rejectEmpty(top)
 	}

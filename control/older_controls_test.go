@@ -8,6 +8,7 @@ import (
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -97,6 +98,35 @@ func TestOnlyUnreleasedOptionsWaitForControlNodesOf020(t *testing.T) {
 		result, _ := apply(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
 		if got := strings.Contains(result.GetReason(), "requires version 0.3.0"); got != wantRefused {
 			t.Errorf("%s: got %v, want refused: %v", option, result, wantRefused)
+		}
+	}
+}
+
+func TestNewSyntaxWaitsForControlNodesOf030(t *testing.T) {
+	for version, wantRefused := range map[uint32]bool{9: true, 10: false} {
+		c := start(t, optionsFor(t.TempDir()))
+		join(t, c, &fleettest.Node{Name: "n1"})
+		if err := c.Teams.Create(t.Context(), "admin", "shop", teams.Grant{Hosts: []string{"shop.test"}}); err != nil {
+			t.Fatal(err)
+		}
+		mustApply(t, c, document(1))
+		err := c.store.Membership.PutServer(t.Context(), store.Server{
+			ID: "c2/1", Name: "c2", RaftAddress: "127.0.0.1:1", Endpoint: "127.0.0.1:2", Joined: time.Now(), CommandVersion: version,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for text, team := range map[string]string{
+			"server: {reverse_proxy: [{host: a, sticky: true}]}":                           "",
+			"server: {defaults: {sticky: true}, reverse_proxy: [{host: a}]}":               "",
+			"server: {reverse_proxy: [{redirect: 'https://a.test/'}]}":                     "",
+			"{team: shop, server: {reverse_proxy: [{hosts: [shop.test], respond: {}}]}}":   "shop",
+			"server: {reverse_proxy: [{hosts: [shop.test], redirect: 'https://a.test/'}]}": "shop",
+		} {
+			result, _ := apply(t, c, deploy.Document{Data: []byte(text), Team: team}, &operatorv1.ApplyOptions{DryRun: true})
+			if got := strings.Contains(result.GetReason(), "requires version 0.4.0 on every control node: upgrade c2,"); got != wantRefused {
+				t.Errorf("%s with cluster version %d: got %v, want refused: %v", text, version, result, wantRefused)
+			}
 		}
 	}
 }

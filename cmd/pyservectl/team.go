@@ -21,7 +21,7 @@ import (
 // teamCommands lists the commands that accept --team.
 var teamCommands = []string{
 	"apply", "plan", "diff", "rollback", "history", "get config", "get routes", "get backends", "get services", "events",
-	"purge", "service add", "service remove", "service replace",
+	"purge", "service add", "service remove", "service replace", "status", "why", "get failures",
 }
 
 // registerTeamFlags adds --team to the teamCommands below cmd.

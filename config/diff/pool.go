@@ -152,11 +152,13 @@ func tlsDetails(a, b *resourcev1.BackendTls) []string {
 	}
 	renegotiation := func(t *resourcev1.BackendTls) string {
 		if t == nil || t.Renegotiation == nil {
-			return "default"
+			return fmt.Sprint(len(t.GetChainPem()) > 0, " (default)")
 		}
 		return fmt.Sprint(t.GetRenegotiation())
 	}
-	details = append(details, detail(false, "tls: renegotiation", renegotiation(a), renegotiation(b))...)
+	if a != nil && a.Renegotiation != nil || b != nil && b.Renegotiation != nil {
+		details = append(details, detail(false, "tls: renegotiation", renegotiation(a), renegotiation(b))...)
+	}
 	return append(details, detail(false, "tls: insecure_skip_verify", a.GetInsecureSkipVerify(), b.GetInsecureSkipVerify())...)
 }
 

@@ -155,8 +155,12 @@ var routeComparers = map[string]func(a, b *resourcev1.Route) []string{
 	},
 	"respond": respondDetails,
 	"error_pages": func(a, b *resourcev1.Route) []string {
-		return detailUnless("off", a == nil, "error_pages", model.FormatErrorPages(a.GetErrorPages()),
-			model.FormatErrorPages(b.GetErrorPages()))
+		from, to := a.GetErrorPages(), b.GetErrorPages()
+		pages := func(p *resourcev1.ErrorPages) string {
+			return model.FormatErrorPages(&resourcev1.ErrorPages{Pages: p.GetPages()})
+		}
+		return append(detailUnless("off", a == nil, "error_pages", pages(from), pages(to)),
+			detailUnless(false, a == nil, "error_pages: backend", from.GetBackend(), to.GetBackend())...)
 	},
 }
 

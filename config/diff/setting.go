@@ -39,7 +39,7 @@ var defaults = map[string]string{
 	"OutlierDetection.base_ejection_time": "30s", "OutlierDetection.consecutive_failures": "5",
 	"OutlierDetection.interval": "10s", "OutlierDetection.max_ejection_percent": "50",
 	"OutlierDetection.max_ejection_time": "5m", "OutlierDetection.minimum_requests": "20",
-	"Pool.http2": "auto", "Pool.send_proxy_protocol": "off", "Pool.slow_start": "0s",
+	"Pool.http2": "auto", "Pool.send_proxy_protocol": "off",
 	"RateLimit.key": "client_ip", "RateLimit.per": "1s", "RateLimit.scope": "node",
 	"Redirect.status": "308", "Respond.content_type": `"text/plain; charset=utf-8"`, "Respond.status": "200",
 	"Retries.attempts": "2", "Retries.budget_percent": "20", "Retries.per_try_timeout": "0s",
@@ -114,6 +114,10 @@ func (s *setting) translate(name string, m any) {
 			{key: "on", value: s.value, isDefault: s.value == defaults[name]},
 			{key: "name", value: quote(hashName), isDefault: hashName == ""},
 		})
+	case "Pool.slow_start", "Route.max_body_bytes":
+		if s.value == "0" || s.value == "0s" || s.value == "none" {
+			s.value, s.isDefault = "off", true
+		}
 	case "RateLimit.burst":
 		s.isDefault = m.(*resourcev1.RateLimit).GetBurst() == m.(*resourcev1.RateLimit).GetRequests()
 	case "RateLimit.key":

@@ -38,6 +38,8 @@ type Guards struct {
 	// Team is the only team that may apply the config, or "" if unset. TeamLine is the line number of that setting.
 	Team     string
 	TeamLine int
+	// NewSyntax describes a form in the config that control nodes before 0.4.0 cannot parse, or is empty.
+	NewSyntax string
 	// MaxRemovedPercent is server.rollout.max_removed_percent, or nil.
 	MaxRemovedPercent *uint32
 }

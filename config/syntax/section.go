@@ -64,6 +64,7 @@ func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 		return true
 	}
 	if s.Short != "" && v.Node.Kind == yaml.ScalarNode && v.Node.Tag == StringTag && !r.IsOn(v) && !r.IsOff(v) {
+		r.NewSyntax = "the short form of {" + s.Short + ": …}"
 		s.Keys[s.index(v, s.Short)].Read(d, v, into)
 		return true
 	}

@@ -3,6 +3,7 @@ package deploy
 import (
 	"fmt"
 	"reflect"
+	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
@@ -31,6 +32,10 @@ func (r *Rollouts) guardRefusal(next *model.Resources, emit func(*operatorv1.App
 	}
 	// A leader running an older version could not parse the stored config, so it would not know which values are
 	// secret.
+	if form := next.Guards.NewSyntax; form != "" && r.store.Replica.ClusterVersion() < newSyntaxVersion {
+		return fmt.Sprintf("%s requires version 0.4.0 on every control node: upgrade %s, or apply without it",
+			form, strings.Join(olderServers(r.store.Replica.Servers(), newSyntaxVersion), ", "))
+	}
 	if key := newKeyIn(next); key != "" && r.store.Replica.ClusterVersion() < newOptionsVersion {
 		return upgradeReason([]string{key}, r.store.Replica.Servers())
 	}

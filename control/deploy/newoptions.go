@@ -14,6 +14,9 @@ import (
 // newOptionsVersion is the first cluster version that supports the options added since 0.2.0.
 const newOptionsVersion = 9
 
+// newSyntaxVersion is the first cluster version that parses the config syntax added since 0.3.0.
+const newSyntaxVersion = 10
+
 // releasedOptions lists the options that 0.2.0 knows and 0.1.0 does not, one per line.
 //
 //go:embed options-0.2.0.txt
@@ -35,12 +38,12 @@ func (r *Rollouts) newOptionRefusal(next *bundle.Bundle) string {
 
 func upgradeReason(options []string, servers []store.Server) string {
 	return fmt.Sprintf("`%s` requires version 0.3.0 on every control node: upgrade %s, or apply without it",
-		strings.Join(options, "`, `"), strings.Join(olderServers(servers), ", "))
+		strings.Join(options, "`, `"), strings.Join(olderServers(servers, newOptionsVersion), ", "))
 }
 
-func olderServers(servers []store.Server) (names []string) {
+func olderServers(servers []store.Server, version uint32) (names []string) {
 	for _, server := range servers {
-		if server.CommandVersion < newOptionsVersion {
+		if server.CommandVersion < version {
 			names = append(names, server.Name)
 		}
 	}

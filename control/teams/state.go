@@ -34,7 +34,10 @@ func NewConfig(team string, document []byte, parsed *model.Resources) *Config {
 	r := &model.Resources{
 		Routes:  make(map[string]*resourcev1.Route, len(parsed.Routes)),
 		Pools:   make(map[string]*resourcev1.Pool, len(parsed.Pools)),
-		Secrets: parsed.Secrets, Guards: model.Guards{Cluster: parsed.Guards.Cluster, ClusterLine: parsed.Guards.ClusterLine},
+		Secrets: parsed.Secrets,
+		Guards: model.Guards{
+			Cluster: parsed.Guards.Cluster, ClusterLine: parsed.Guards.ClusterLine, NewSyntax: parsed.Guards.NewSyntax,
+		},
 	}
 	for name, route := range parsed.Routes {
 		route = proto.CloneOf(route)

@@ -163,7 +163,7 @@ func TestAssetsAreSelfContained(t *testing.T) {
 func TestRestrictedOmitsSensitiveData(t *testing.T) {
 	f := &fakeControl{responses: []proto.Message{
 		failedRequest("/api", "sensitive"),
-		&operatorv1.GetTrafficResponse{Seconds: 10, Routes: map[string]*operatorv1.Rates{"/api": {Requests: 9, Errors: 9}}},
+		&operatorv1.ListProblemsResponse{Findings: []*operatorv1.Finding{{Kind: "route_failing", Subject: "/api"}}},
 		&operatorv1.DiffRevisionsResponse{Changes: []*operatorv1.Change{{Name: "sensitive"}}},
 		&operatorv1.ExplainResponse{Reason: "sensitive"},
 		&operatorv1.GetRoutePoliciesResponse{Policies: []string{"request_headers: sensitive"}},

@@ -51,7 +51,9 @@ type nodeStatus struct {
 	// Listeners holds all of the node's listen addresses. The Listen field holds only the first.
 	Listeners []listenerAddress `json:"listeners"`
 	// Address is Listen with the node's own address instead of a wildcard, if that is known.
-	Address string `json:"address"`
+	Address       string `json:"address"`
+	Host          string `json:"host"`
+	GossipAddress string `json:"gossip_address"`
 
 	since time.Time
 }
@@ -73,7 +75,7 @@ func StatusOf(m *operatorv1.GetStatusResponse) Status {
 		row := nodeStatus{
 			Name: n.GetName(), State: n.GetState(), Revision: n.GetRevision(), Digest: n.GetDigest(), Listen: n.GetListen(),
 			Gossip: n.GetGossip(), Note: n.GetNote(), Version: n.GetVersion(), Listeners: []listenerAddress{},
-			Address: withHost(n.GetListen(), n.GetHost()),
+			Address: withHost(n.GetListen(), n.GetHost()), Host: n.GetHost(), GossipAddress: n.GetGossipAddress(),
 		}
 		for _, l := range n.GetListeners() {
 			row.Listeners = append(row.Listeners,

@@ -82,7 +82,7 @@ func TestStatusJSONAndYAML(t *testing.T) {
 	}
 	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, []string{"revision", "digest",
 		"converged", "nodes", "name", "state", "revision", "digest", "listen", "gossip", "note", "since",
-		"version", "listeners", "cluster", "problems"}) {
+		"version", "listeners", "address", "host", "gossip_address", "cluster", "problems", "notices"}) {
 		t.Errorf("the keys are %v", keys)
 	}
 	var asJSON, asYAML any

@@ -81,7 +81,9 @@ func (s *listingServer) ListControls(
 	context.Context, *operatorv1.ListControlsRequest, ...grpc.CallOption,
 ) (*operatorv1.ListControlsResponse, error) {
 	if s.controls == nil {
-		return &operatorv1.ListControlsResponse{Controls: []*operatorv1.ControlSummary{{Role: "follower"}, {Role: "leader"}}}, nil
+		return &operatorv1.ListControlsResponse{Controls: []*operatorv1.ControlSummary{
+			{Role: "follower", Reachable: true}, {Role: "leader", Reachable: true},
+		}}, nil
 	}
 	return &operatorv1.ListControlsResponse{Controls: s.controls}, nil
 }
@@ -221,7 +223,7 @@ func TestStatusProblemsAreBounded(t *testing.T) {
 	server.closed.Store("shop\x1b[2J")
 	for i := range 10_000 {
 		server.backends = append(server.backends, &operatorv1.BackendSummary{Route: fmt.Sprint("/", i),
-			State: "unhealthy", Weight: 1})
+			State: "draining", Weight: 1})
 	}
 	o := sampleStatus()
 	o.AddProblems(t.Context(), server)

@@ -96,6 +96,12 @@ func (k knowsRequest) ExplainBackend(
 	return &operatorv1.ExplainBackendResponse{Node: "n1"}, nil
 }
 
+func (k knowsRequest) ListRoutes(
+	context.Context, *operatorv1.ListRoutesRequest, ...grpc.CallOption,
+) (grpc.ServerStreamingClient[operatorv1.ListRoutesResponse], error) {
+	return streamOf(&operatorv1.ListRoutesResponse{}, nil)
+}
+
 func (k knowsRequest) ExplainFailure(
 	_ context.Context, m *operatorv1.ExplainFailureRequest, _ ...grpc.CallOption,
 ) (*operatorv1.ExplainFailureResponse, error) {
