@@ -296,3 +296,19 @@ func TestDeadEndpointBeforeItsHealthCheckFails(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestEarlierIncidentDoesNotHideTheNext(t *testing.T) {
+	for want, broken := range map[string]load{
+		"notice client_errors shop": {refused: 20, p95: 1}, "notice latency shop": {ok: 20, p95: 3500},
+	} {
+		s := newSimulation(t)
+		for range 2 {
+			s.load["shop"] = broken
+			s.run(20)
+			s.want(want)
+			s.load["shop"] = load{ok: 20, p95: 43}
+			s.run(25)
+			s.want()
+		}
+	}
+}

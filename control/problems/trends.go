@@ -234,7 +234,7 @@ func isTypo(a, b string) bool {
 // checkClientErrors reports a route whose requests now get a 4xx status instead of succeeding.
 func (u *update) checkClientErrors(route string) {
 	now, b := u.Traffic.GetRoutes()[route], u.baseline(ClientErrors, route)
-	rise, usual := refused(now)-b.quantile(1, route, refused), b.quantile(0.5, route, succeeded)
+	rise, usual := refused(now)-b.quantile(0.5, route, refused), b.quantile(0.5, route, succeeded)
 	if !u.exceeds(refused(now), refused(now)-rise) || refused(now) < requests(now)/4 {
 		return
 	}

@@ -80,13 +80,14 @@ func PrintBackendExplanation(
 		if err := printRouteExplanation(ctx, f, c, request.GetAddress(), out); !errors.As(err, new(NotFoundError)) {
 			return err
 		}
-	}
-	traffic, err := c.GetTraffic(ctx, &operatorv1.GetTrafficRequest{})
-	if err := ifSupported(err); err != nil {
-		return err
-	}
-	for i, b := range w.Backends {
-		w.Backends[i].Traffic = endpointTraffic(traffic, b.Address, b.Endpoint)
+	} else {
+		traffic, err := c.GetTraffic(ctx, &operatorv1.GetTrafficRequest{})
+		if err := ifSupported(err); err != nil {
+			return err
+		}
+		for i, b := range w.Backends {
+			w.Backends[i].Traffic = endpointTraffic(traffic, b.Address, b.Endpoint)
+		}
 	}
 	if err := printWhy(f, out, w); err != nil {
 		return err
