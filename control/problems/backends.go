@@ -182,7 +182,7 @@ const maxSuspects = 10
 // A node avoids a dead endpoint after one failed connection, so the error counters barely change, and the default
 // health check takes 15 s to detect the failure. The keys are a backend and an endpoint.
 func (u *update) avoidedEndpoints() map[[2]string]string {
-	node := u.busiestNode()
+	node := u.topNode(requests)
 	if u.Ask == nil || node == "" {
 		return nil
 	}

@@ -155,11 +155,11 @@ func failingRequests(c counts, what, command string) *Finding {
 	return f
 }
 
-// busiestNode returns the node with the most requests, or "".
-func (u *update) busiestNode() (node string) {
+// topNode returns the node with the highest rate, or "" if all rates are zero.
+func (u *update) topNode(rate func(*operatorv1.Rates) float32) (node string) {
 	nodes := u.Traffic.GetNodes()
 	for name, r := range nodes {
-		if r.GetRequests() > nodes[node].GetRequests() {
+		if rate(r) > rate(nodes[node]) {
 			node = name
 		}
 	}

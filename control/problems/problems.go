@@ -133,6 +133,9 @@ type update struct {
 	routes   map[string]*resourcev1.Route // nil if unknown
 	next     map[key]*condition
 	findings []*Finding
+
+	sample  []*fleetv1.FailedRequest // see sampleUnmatched
+	sampled bool
 }
 
 // Update returns the findings for a state, worst first. The caller must not modify them.

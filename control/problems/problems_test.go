@@ -30,6 +30,8 @@ type simulation struct {
 	window   []map[string]load
 	inFlight uint32
 	findings []*Finding
+
+	unmatchedHost string // of the requests without a route
 }
 
 // newSimulation returns a cluster whose routes shop and blog have had steady traffic for a while.
@@ -39,6 +41,11 @@ func newSimulation(t *testing.T) *simulation {
 	s.Status = &operatorv1.GetStatusResponse{Nodes: []*operatorv1.NodeStatus{
 		{Name: "n1", State: "ready", Gossip: "alive"}, {Name: "n2", State: "ready", Gossip: "alive"},
 	}}
+	s.unmatchedHost = "192.0.2.1:80"
+	s.Ask = func(string, *fleetv1.NodeCommand) *fleetv1.NodeResult {
+		refused := []*fleetv1.FailedRequest{{Route: "none", Host: s.unmatchedHost, Path: "/x"}}
+		return &fleetv1.NodeResult{Failure: &fleetv1.FailureRecord{Refused: refused}}
+	}
 	s.apply("", map[string]string{"shop": "shop.example", "blog": "blog.example"})
 	s.run(200)
 	s.want()
@@ -144,7 +151,7 @@ func TestMistypedHost(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newSimulation(t)
 			s.apply("", map[string]string{"shop": "shop.exmaple.org", "blog": "blog.example"})
-			s.load["shop"], s.load["none"] = load{}, load{refused: refused}
+			s.load["shop"], s.load["none"], s.unmatchedHost = load{}, load{refused: refused}, "Shop.example.:8080"
 			s.run(10)
 			s.want("unmatched_requests")
 			s.wantUndo(2, "pyservectl rollback 1")
@@ -167,14 +174,11 @@ func TestMistypedHost(t *testing.T) {
 
 func TestMistypedHostOfANewRoute(t *testing.T) {
 	s := newSimulation(t)
-	host := "admin.example"
-	s.Ask = func(string, *fleetv1.NodeCommand) *fleetv1.NodeResult {
-		return &fleetv1.NodeResult{Failure: &fleetv1.FailureRecord{Refused: []*fleetv1.FailedRequest{{Route: "none", Host: host}}}}
-	}
+	s.unmatchedHost = "admin.example"
 	s.apply("", map[string]string{"shop": "shop.example", "blog": "blog.example", "wiki": "wkii.example"})
 	s.run(20)
 	s.want()
-	host = "Wiki.example:8080"
+	s.unmatchedHost = "Wiki.example:8080"
 	s.run(1)
 	s.want("unmatched_requests")
 }
@@ -310,5 +314,17 @@ func TestEarlierIncidentDoesNotHideTheNext(t *testing.T) {
 			s.run(25)
 			s.want()
 		}
+	}
+}
+
+func TestScanDuringALullAfterAnUnusedHostIsRemoved(t *testing.T) {
+	s := newSimulation(t)
+	s.apply("", map[string]string{"shop": "shop.example unused.example", "blog": "blog.example"})
+	s.run(60)
+	s.apply("", unchanged)
+	s.load["shop"], s.load["none"] = load{ok: 5, p95: 43}, load{refused: 20}
+	for range 30 {
+		s.run(1)
+		s.want()
 	}
 }

@@ -1,19 +1,13 @@
 package problems
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"math"
-	"net"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/config/visible"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -108,129 +102,6 @@ func (u *update) checkTrends() {
 	}
 }
 
-// lostToNarrowing returns the successful requests per second that routes have lost since a snapshot. It considers only
-// routes whose requests may no longer match, and not those that were renamed or extended.
-func (u *update) lostToNarrowing(s snapshot) map[string]float32 {
-	lost := map[string]float32{}
-	if u.Config == nil || s.revision == u.Status.GetRevision() && !u.rollingOut() {
-		return lost
-	}
-	covered := func(old string) bool {
-		if u.routes[old] != nil {
-			return diff.Covers(u.Config, old, s.config, old)
-		}
-		for name := range u.Traffic.GetRoutes() {
-			if u.routes[name] != nil && s.config.Routes[name] == nil && diff.Covers(u.Config, name, s.config, old) {
-				return true
-			}
-		}
-		return false
-	}
-	for name := range s.config.Routes {
-		before, now := succeeded(s.rates[name]), succeeded(u.Traffic.GetRoutes()[name])
-		if now < 0.9*before && (u.rollingOut() || !covered(name)) { // the routes of a running rollout are unknown
-			lost[name] = before - now
-		}
-	}
-	return lost
-}
-
-// shifted reports whether a route's refused requests have risen since a change of routes, by about as many as the
-// changed routes have lost. It returns the rise, and those routes with the largest loss first.
-func (u *update) shifted(history []snapshot, route string) (rise float32, from []string) {
-	for i, s := range slices.Backward(history) {
-		if i+1 < len(history) && history[i+1].revision == s.revision && !u.rollingOut() {
-			continue // only the last snapshot of each revision is a baseline
-		}
-		before, now := refused(s.rates[route]), refused(u.Traffic.GetRoutes()[route])
-		if !u.exceeds(now, before) {
-			continue
-		}
-		lost := u.lostToNarrowing(s)
-		var sum, had float32
-		for name, n := range lost {
-			sum, had = sum+n, had+succeeded(s.rates[name])
-		}
-		// Clients that wait for each response send many more requests once these are refused.
-		if sum >= (now-before)/2 || u.exceeds(sum, 0) && sum >= had/2 {
-			return now - before, largestFirst(lost)
-		}
-	}
-	return 0, nil
-}
-
-// checkUnmatched reports requests that had a route before a recent apply, and now get the proxy's 404.
-func (u *update) checkUnmatched() bool {
-	history, c := u.history, u.open[key{UnmatchedRequests, ""}]
-	if c != nil {
-		history = c.before
-	}
-	rise, from := u.shifted(history, model.NoRoute)
-	if from == nil {
-		return false
-	}
-	f := u.unmatched(rise, from, "they had a route before the config changed")
-	if c != nil && u.Now.Sub(c.since) > trendLifetime { // the routes were probably removed on purpose
-		f.Severity, f.Notice = Warning, true
-	}
-	u.add(f)
-	return true
-}
-
-func (u *update) unmatched(rate float32, routes []string, why string) *Finding {
-	return &Finding{
-		Kind: UnmatchedRequests, Severity: Critical, Routes: routes, Requests: rate,
-		Title:  formatShare(rate, u.Traffic.GetTotal().GetRequests()) + " of requests match no route",
-		Detail: why + "; see pyservectl get failures --route " + model.NoRoute,
-	}
-}
-
-// checkMistypedHost reports unmatched requests for a host that almost equals the host of an idle route. It needs
-// no history, so it also covers a new route and a new leader.
-func (u *update) checkMistypedHost() bool {
-	rate := refused(u.Traffic.GetRoutes()[model.NoRoute])
-	if u.Ask == nil || !u.exceeds(rate, 0) || !u.Traffic.GetAllRoutes() {
-		return false
-	}
-	query := &fleetv1.NodeCommand{LatestFailures: 50, FailureRoute: model.NoRoute}
-	sample, rates := u.Ask(u.busiestNode(), query).GetFailure().GetRefused(), map[string]float32{}
-	for _, r := range sample {
-		host, _, _ := strings.Cut(strings.ToLower(r.GetHost()), ":")
-		if r.GetRoute() == model.NoRoute && net.ParseIP(host) == nil {
-			rates[host] += rate / float32(len(sample))
-		}
-	}
-	if len(rates) == 0 {
-		return false
-	}
-	host, idle := largestFirst(rates)[0], map[string]string{}
-	if !u.exceeds(rates[host], 0) {
-		return false
-	}
-	for name, r := range u.routes {
-		for _, h := range r.GetHosts() {
-			if h == host {
-				return false
-			}
-			if requests(u.Traffic.GetRoutes()[name]) == 0 && isTypo(host, h) {
-				idle[h] = cmp.Or(min(idle[h], name), name)
-			}
-		}
-	}
-	if len(idle) == 0 {
-		return false
-	}
-	near := slices.Min(slices.Collect(maps.Keys(idle)))
-	u.add(u.unmatched(rates[host], []string{idle[near]},
-		fmt.Sprintf("they are for %q, and route %s, which gets no requests, has the host %s", host, idle[near], near)))
-	return true
-}
-
-// isTypo reports whether two hosts differ by one edit.
-func isTypo(a, b string) bool {
-	return len(a) <= len(b)+1 && len(b) <= len(a)+1 && visible.Distance(a, b) == 1
-}
-
 // checkClientErrors reports a route whose requests now get a 4xx status instead of succeeding.
 func (u *update) checkClientErrors(route string) {
 	now, b := u.Traffic.GetRoutes()[route], u.baseline(ClientErrors, route)
@@ -239,7 +110,7 @@ func (u *update) checkClientErrors(route string) {
 		return
 	}
 	if lost := usual - succeeded(now); lost < usual/2 || !u.exceeds(lost, 0) {
-		if _, from := u.shifted(b, route); from == nil {
+		if _, from := u.shifted(b, route, nil); from == nil {
 			return
 		}
 	}
