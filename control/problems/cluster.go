@@ -15,6 +15,9 @@ import (
 const (
 	// gossipDelay allows for a member that has just started, or whose peers have.
 	gossipDelay = 20 * time.Second
+	// gossipGrace is how long a member must stay alive to count as reachable. One that can only send rejoins every
+	// few seconds, until the next probe fails.
+	gossipGrace = 10 * time.Second
 	// updateDelay allows for a node that is still switching to a new revision.
 	updateDelay = 10 * time.Second
 )
@@ -127,7 +130,13 @@ func (u *update) checkGossip() {
 	})
 	const advice = "open the gossip port for TCP and UDP, and check --gossip and --advertise-gossip"
 	for _, n := range nodes {
-		if state := n.GetGossip(); state != "suspect" && state != "dead" {
+		k := key{Gossip, n.GetName()}
+		broken, c := n.GetGossip() == "suspect" || n.GetGossip() == "dead", u.open[k]
+		if !broken && (c == nil || u.Now.Sub(c.seen) > gossipGrace) {
+			continue
+		}
+		if !broken && c.seen.Sub(c.since) < gossipDelay {
+			u.next[k] = c
 			continue
 		}
 		f := &Finding{
@@ -143,7 +152,9 @@ func (u *update) checkGossip() {
 		if len(nodes) == 1 {
 			f.Severity, f.Notice, f.Detail = Info, true, "this matters once there are more nodes; "+advice
 		}
-		u.addAfter(gossipDelay, f)
+		if u.addAfter(gossipDelay, f); broken {
+			u.next[k].seen = u.Now
+		}
 	}
 	for _, c := range u.Controls {
 		if c.GetRole() == "follower" && c.GetReachable() && c.GetGossip() == "dead" {

@@ -121,6 +121,7 @@ type key struct{ kind, subject string }
 // condition is the part of a finding that outlives an update.
 type condition struct {
 	since   time.Time
+	seen    time.Time                   // for gossip: the last time at which it held
 	cause   *operatorv1.RevisionSummary // see [update.cause]
 	before  []snapshot                  // the history when it began
 	backend string

@@ -328,3 +328,19 @@ func TestScanDuringALullAfterAnUnusedHostIsRemoved(t *testing.T) {
 		s.want()
 	}
 }
+
+func TestFlappingGossip(t *testing.T) {
+	s := newSimulation(t)
+	for round := range 5 {
+		s.Status.Nodes[1].Gossip = "dead"
+		s.run(12)
+		s.Status.Nodes[1].Gossip = "alive"
+		if s.run(3); round == 0 {
+			s.want()
+		} else {
+			s.want("gossip n2")
+		}
+	}
+	s.run(10)
+	s.want()
+}
