@@ -25,14 +25,14 @@ func (u *update) rollingOut() bool {
 }
 
 // cause returns the revision that most likely caused a new finding, or nil. A team's revision is not considered
-// for other owners' routes.
+// for a finding that other teams may see: one about their routes, or about a certificate.
 func (u *update) cause(f *Finding) *operatorv1.RevisionSummary {
 	if !slices.Contains(configKinds, f.GetKind()) {
 		return nil
 	}
 	concerns := func(team string) bool {
-		return team == "" || len(f.GetRoutes()) == 0 ||
-			slices.ContainsFunc(f.GetRoutes(), func(route string) bool { return teams.Owns(team, route) })
+		return team == "" || f.GetKind() != Certificate &&
+			!slices.ContainsFunc(f.GetRoutes(), func(route string) bool { return !teams.Owns(team, route) })
 	}
 	if u.rollingOut() && concerns(u.Rollout.GetTeam()) {
 		return &operatorv1.RevisionSummary{Revision: u.Rollout.GetRevision(), Team: u.Rollout.GetTeam()}

@@ -344,3 +344,21 @@ func TestFlappingGossip(t *testing.T) {
 	s.run(10)
 	s.want()
 }
+
+func TestSharedFindingsNameNoTeam(t *testing.T) {
+	s := newSimulation(t)
+	s.apply("a", unchanged)
+	s.apply("a", unchanged)
+	s.Certificates = []*operatorv1.CertificateSummary{{Names: []string{"b.example"}, State: "expired"}}
+	for _, route := range []string{"a/web", "b/web"} {
+		s.Backends = append(s.Backends, &operatorv1.BackendSummary{Route: route, Address: "x:1", State: "unhealthy", Weight: 1},
+			&operatorv1.BackendSummary{Route: route, Address: "y:1", State: "healthy", Weight: 1})
+	}
+	s.run(1)
+	s.want("certificate b.example", "notice endpoint x:1")
+	for _, f := range s.findings {
+		if f.GetRevision() != 0 {
+			t.Errorf("%q names a team's revision", f.GetMessage())
+		}
+	}
+}
