@@ -8,7 +8,7 @@ import (
 	"os"
 )
 
-// writeChart writes an SVG bar chart of PyServe's cost relative to the better of nginx and HAProxy. It does nothing if
+// writeChart writes an SVG bar chart of PyServe's cost relative to the best of nginx and HAProxy. It does nothing if
 // file is empty.
 func (r *report) writeChart(file string) error {
 	if file == "" {
@@ -33,7 +33,7 @@ func (r *report) writeChart(file string) error {
 	}
 	svg := fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="sans-serif" font-size="12">
 <rect width="100%%" height="100%%" fill="#fff"/>
-<text x="%[3]d" y="18" text-anchor="middle">the better of nginx and HAProxy</text>
+<text x="%[3]d" y="18" text-anchor="middle">the best of nginx and HAProxy</text>
 %[4]s<path d="M%[3]d 24V%[5]d" stroke="#333"/>
 </svg>
 `, left+int(longest*unit)+110, y+10, left+unit, &bars, y)
