@@ -4,6 +4,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestCARotation rotates the CA under load. Nodes, contexts and tokens of the old CA work until the
@@ -55,6 +57,7 @@ func TestCARotation(t *testing.T) {
 // TestIdentityWithThreeControls checks across control nodes that a single-use token enrolls only one node, a
 // revoked node is disconnected, the audit trail is shared, and a CA rotation reaches every control node.
 func TestIdentityWithThreeControls(t *testing.T) {
+	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t)
 	c1 := c.control

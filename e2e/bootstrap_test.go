@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // newGroup returns a cluster of three control nodes that share one command line. It does not start them.
@@ -85,6 +87,7 @@ func TestOneCommandStartsEveryControl(t *testing.T) {
 // TestControlReturnsWithAnEmptyDisk starts all control nodes at once. One later loses its disk and rejoins
 // with the same command line.
 func TestControlReturnsWithAnEmptyDisk(t *testing.T) {
+	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c, controls := newGroup(t)
 	for _, d := range controls {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // controlRow is a row of `pyservectl get controls -o json`.
@@ -95,6 +97,7 @@ func (c *cluster) controlsShow(names ...string) {
 // accepted apply may be lost and no request may fail. A fourth control node that joins afterwards must catch
 // up.
 func TestLeaderFailuresDuringApplies(t *testing.T) {
+	testenv.Long(t, "fails the leader repeatedly")
 	t.Parallel()
 	c := newCluster(t)
 	c1 := c.control
@@ -226,6 +229,7 @@ func TestLostMajority(t *testing.T) {
 // TestControlsRestartOneByOne kills all three control nodes, as in a power failure. The first to restart must
 // wait for the second, since a leader needs a majority.
 func TestControlsRestartOneByOne(t *testing.T) {
+	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control
@@ -310,6 +314,7 @@ func TestBackupAndRestore(t *testing.T) {
 // TestControlChangesItsAddresses restarts a control node on new addresses, which the rest of the cluster must
 // learn.
 func TestControlChangesItsAddresses(t *testing.T) {
+	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control
@@ -393,6 +398,7 @@ func TestControlWithItsOwnClusterJoins(t *testing.T) {
 
 // TestRevocationWhileTheLeaderHangs checks that the next leader completes the revocation within seconds.
 func TestRevocationWhileTheLeaderHangs(t *testing.T) {
+	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c2 := c.addControl("c2", c.control)

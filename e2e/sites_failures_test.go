@@ -95,6 +95,7 @@ func TestLostSiteFilesAreFetchedAgain(t *testing.T) {
 }
 
 func TestFollowerWithoutSpaceRelaysSites(t *testing.T) {
+	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t)
 	unblock := c.blockSites("c2")
@@ -178,6 +179,7 @@ func TestLeaderChangeAfterSiteUpload(t *testing.T) {
 }
 
 func TestUploadsKeepOtherOwnersRollbacks(t *testing.T) {
+	testenv.Long(t, "uploads many sites")
 	t.Parallel()
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--max-site-storage", "1MiB"}}
 	c.begin()
@@ -208,6 +210,7 @@ func TestUploadsKeepOtherOwnersRollbacks(t *testing.T) {
 }
 
 func TestRestoreAtTheSiteStorageLimit(t *testing.T) {
+	testenv.Long(t, "uploads many sites")
 	t.Parallel()
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--max-site-storage", "1MiB"}}
 	c.begin()

@@ -160,6 +160,7 @@ func TestSiteLifecycle(t *testing.T) {
 
 // TestSiteDeploysBreakNoPage loads pages as a browser behind a round-robin load balancer would.
 func TestSiteDeploysBreakNoPage(t *testing.T) {
+	testenv.Long(t, "deploys repeatedly under load")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	buildSite(t, c.dir, 1)
@@ -290,6 +291,7 @@ func TestSitesInBackup(t *testing.T) {
 }
 
 func TestSiteStorageIsBounded(t *testing.T) {
+	testenv.Long(t, "uploads many sites")
 	t.Parallel()
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--max-site-storage", "3MiB"}}
 	c.begin("n1")

@@ -59,6 +59,7 @@ func loadFor(t *testing.T, scenario, address string, seconds float64) result {
 }
 
 func TestLoadOnTheBackendWithoutAProxy(t *testing.T) {
+	testenv.Long(t, "runs every workload at full speed")
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
