@@ -339,12 +339,13 @@ func TestOneOfConcurrentUploadsSucceeds(t *testing.T) {
 		s := c.leader()
 		same := proposal(s, routes(t, map[string]string{"a": largeBody("same")}), "same")
 		same.Request = NewRequestID()
+		var proposals []Proposal // built before the first commit, so that all have the same parent
+		for i := range 3 {
+			other := proposal(s, routes(t, map[string]string{"a": largeBody(fmt.Sprint(i))}), "")
+			proposals = append(proposals, same, other)
+		}
 		errs := make(chan error)
-		for i := range 6 {
-			p := same
-			if i%2 == 1 {
-				p = proposal(s, routes(t, map[string]string{"a": largeBody(fmt.Sprint(i))}), "")
-			}
+		for _, p := range proposals {
 			go func() {
 				_, err := s.Commit(t.Context(), p)
 				errs <- err
