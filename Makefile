@@ -71,6 +71,8 @@ PARALLEL := -p 4 -parallel 6 -vet=off
 # For the race detector: all packages but the two large parsers, which have no goroutines, and those that test binaries.
 CONCURRENT = $(shell go list ./... | grep -vE '/config$$|/node/wire/http1$$|/e2e|/differential$$')
 
+# Linking the test binaries is a quarter of the work, and much of that is garbage collection.
+test: export GOGC = 300
 .PHONY: test
 test: ## run the unit tests and the main end-to-end tests; needs only Go
 	$(GOTEST) $(PARALLEL) -short ./e2e ./...

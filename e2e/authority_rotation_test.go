@@ -11,6 +11,7 @@ import (
 // TestCARotation rotates the CA under load. Nodes, contexts and tokens of the old CA work until the
 // rotation finishes.
 func TestCARotation(t *testing.T) {
+	testenv.Long(t, "renews every certificate of a cluster")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	c.mustApply(route("/", newBackend(t, "b").port))

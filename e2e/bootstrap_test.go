@@ -66,6 +66,7 @@ func (c *cluster) oneCluster(controls []*daemon) {
 // TestOneCommandStartsEveryControl kills a control node while it is creating the cluster. A node then joins
 // with the secret.
 func TestOneCommandStartsEveryControl(t *testing.T) {
+	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c, controls := newGroup(t)
 	first := controls[1] // c1 sorts first
