@@ -354,6 +354,7 @@ func TestControlChangesItsAddresses(t *testing.T) {
 // TestControlWithItsOwnClusterJoins starts a control node first without --join, as a new user would, and then
 // with it.
 func TestControlWithItsOwnClusterJoins(t *testing.T) {
+	testenv.Long(t, "runs several control nodes")
 	t.Parallel()
 	c, other := newCluster(t), newCluster(t)
 	b := newBackend(t, "b")

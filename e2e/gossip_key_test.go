@@ -66,6 +66,7 @@ func keysOf(t *testing.T, control *daemon) []string {
 // TestGossipKeyRotation rotates the key while one node is stopped. The node must rejoin gossip after its restart, and
 // no output and no log may contain a key.
 func TestGossipKeyRotation(t *testing.T) {
+	testenv.Long(t, "waits for gossip")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	c.mustApply(route("/", newBackend(t, "b").port))

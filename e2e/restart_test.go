@@ -90,6 +90,7 @@ server:
 
 // TestRevisionSurvivesAKillRightAfterApply kills the control node as soon as apply returns, four times.
 func TestRevisionSurvivesAKillRightAfterApply(t *testing.T) {
+	testenv.Long(t, "restarts a cluster")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newBackend(t, "b")

@@ -57,6 +57,7 @@ func TestStoppedNodeCompletesItsRequests(t *testing.T) {
 // TestStopUnderLoadLosesNoRequest stops a node whose clients reuse their connections. The node announces the
 // close in a response, so no request is lost.
 func TestStopUnderLoadLosesNoRequest(t *testing.T) {
+	testenv.Long(t, "runs a cluster under load")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c.mustApply(route("/", newBackend(t, "b").port))
