@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
@@ -94,11 +95,18 @@ func TestStoppedControlIsRemoved(t *testing.T) {
 
 func TestRemovedControlFailsToStart(t *testing.T) {
 	t.Parallel()
-	c1, _, c3 := newCluster(t)
+	c1, c2, c3 := newCluster(t)
 	c3.stop()
-	testenv.Eventually(t, "c3 is removed", func() bool {
-		_, err := c1.control.Membership.Remove(deadline(t), "c3")
-		return err == nil
+	// On a busy machine, the leader can change, even during a removal that then takes effect.
+	testenv.Poll(t, time.Minute, 10*time.Millisecond, "c3 is removed", func() (problem string) {
+		for _, m := range []*member{c1, c2} {
+			_, err := m.control.Membership.Remove(deadline(t), "c3")
+			if err == nil || errors.Is(err, replication.ErrControlNotFound) {
+				return ""
+			}
+			problem += m.name + ": " + err.Error() + "\n"
+		}
+		return problem
 	})
 	testenv.Eventually(t, "its start ends with that", func() bool {
 		again, err := startMemberIn(t, c3.dir, "c3", nil, "")
