@@ -14,10 +14,11 @@ import (
 )
 
 // currentRelease is the release that this code becomes.
-const currentRelease model.Release = 4
+const currentRelease model.Release = 5
 
-// clusterVersions holds the cluster version of each release since 0.3.0.
-var clusterVersions = map[model.Release]uint32{3: 9, 4: 10}
+// clusterVersions holds the cluster version of each release since 0.3.0. The current release
+// shares its predecessor's version until it adds a command, an option or config syntax.
+var clusterVersions = map[model.Release]uint32{3: 9, 4: 10, 5: 10}
 
 // releasedOptions lists the options that were added after 0.1.0, one per line, each after its [model.Release].
 //
