@@ -150,7 +150,17 @@ func NewDialingFront(t *testing.T, dial func() net.Conn, site Site) *connserver.
 
 // NewBudgetedFront is like NewDialingFront with a memory budget.
 func NewBudgetedFront(t *testing.T, memory *budget.Budget, dial func() net.Conn, site Site) *connserver.Server {
-	table, _ := newTable(t, Settings{Dial: func(context.Context, string, string) (net.Conn, error) { return dial(), nil }}, []Site{site})
+	return newFront(t, Settings{}, memory, dial, site)
+}
+
+// NewTrustingFront is like NewDialingFront, but trusts the forwarding headers of clients in network.
+func NewTrustingFront(t *testing.T, network string, dial func() net.Conn, site Site) *connserver.Server {
+	return newFront(t, Settings{Trusted: []string{network}}, nil, dial, site)
+}
+
+func newFront(t *testing.T, s Settings, memory *budget.Budget, dial func() net.Conn, site Site) *connserver.Server {
+	s.Dial = func(context.Context, string, string) (net.Conn, error) { return dial(), nil }
+	table, _ := newTable(t, s, []Site{site})
 	metrics, err := meter.NewSet(meter.Options{Classes: proxy.Classes(), RejectReasons: proxy.RejectReasons()})
 	if err != nil {
 		t.Fatal(err)
