@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/control/identity"
 )
 
@@ -48,47 +49,49 @@ func TestCorruptFilesAreReplacedAndSetAside(t *testing.T) {
 			"nodes require a join token"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var damaged []byte
-			c, dir, warnings := restartedAfter(t, func(dir string) {
+			testenv.Bubble(t, func(t *testing.T) {
+				var damaged []byte
+				c, dir, warnings := restartedAfter(t, func(dir string) {
+					path := filepath.Join(dir, tt.file)
+					whole, err := os.ReadFile(path)
+					if err != nil {
+						t.Fatal(err)
+					}
+					damaged = tt.damage(whole)
+					if err := os.WriteFile(path, damaged, 0o600); err != nil {
+						t.Fatal(err)
+					}
+					if err := os.Chmod(path, 0o644); err != nil { // the copy must still be readable by its owner only
+						t.Fatal(err)
+					}
+				})
 				path := filepath.Join(dir, tt.file)
-				whole, err := os.ReadFile(path)
-				if err != nil {
-					t.Fatal(err)
+				for _, text := range []string{path, tt.reason, "recreating a corrupt file", path + ".damaged"} {
+					if !strings.Contains(warnings, text) {
+						t.Errorf("%q is missing in\n%s", text, warnings)
+					}
 				}
-				damaged = tt.damage(whole)
-				if err := os.WriteFile(path, damaged, 0o600); err != nil {
-					t.Fatal(err)
+				if strings.Count(warnings, "\n") != 2 { // the other warning is about the file mode
+					t.Errorf("the log is\n%s", warnings)
 				}
-				if err := os.Chmod(path, 0o644); err != nil { // the copy must still be readable by its owner only
-					t.Fatal(err)
+				for _, secret := range []string{"PRIVATE KEY", "MIG", string(bytes.TrimSpace(damaged))} {
+					if secret != "" && strings.Contains(warnings, secret) {
+						t.Errorf("the log holds %q", secret)
+					}
+				}
+				for _, file := range []string{path, path + ".damaged"} {
+					if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
+						t.Errorf("%s: %v, %v", file, info, err)
+					}
+				}
+				if kept, err := os.ReadFile(path + ".damaged"); err != nil || !bytes.Equal(kept, damaged) {
+					t.Errorf("%v; the copy has %d of %d bytes", err, len(kept), len(damaged))
+				}
+				enrol(t, c, "n1")
+				if _, err := identity.LoadContext(filepath.Join(dir, AdminFile)); err != nil {
+					t.Error(err)
 				}
 			})
-			path := filepath.Join(dir, tt.file)
-			for _, text := range []string{path, tt.reason, "recreating a corrupt file", path + ".damaged"} {
-				if !strings.Contains(warnings, text) {
-					t.Errorf("%q is missing in\n%s", text, warnings)
-				}
-			}
-			if strings.Count(warnings, "\n") != 2 { // the other warning is about the file mode
-				t.Errorf("the log is\n%s", warnings)
-			}
-			for _, secret := range []string{"PRIVATE KEY", "MIG", string(bytes.TrimSpace(damaged))} {
-				if secret != "" && strings.Contains(warnings, secret) {
-					t.Errorf("the log holds %q", secret)
-				}
-			}
-			for _, file := range []string{path, path + ".damaged"} {
-				if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
-					t.Errorf("%s: %v, %v", file, info, err)
-				}
-			}
-			if kept, err := os.ReadFile(path + ".damaged"); err != nil || !bytes.Equal(kept, damaged) {
-				t.Errorf("%v; the copy has %d of %d bytes", err, len(kept), len(damaged))
-			}
-			enrol(t, c, "n1")
-			if _, err := identity.LoadContext(filepath.Join(dir, AdminFile)); err != nil {
-				t.Error(err)
-			}
 		})
 	}
 }
@@ -103,44 +106,48 @@ func otherSecret(token []byte) []byte {
 }
 
 func TestMissingFilesAndRevokedTokensAreNotCorrupt(t *testing.T) {
-	_, dir, warnings := restartedAfter(t, func(dir string) {
-		for _, file := range []string{AdminFile, ControlTokenFile} {
-			if err := os.Remove(filepath.Join(dir, file)); err != nil {
+	testenv.Bubble(t, func(t *testing.T) {
+		_, dir, warnings := restartedAfter(t, func(dir string) {
+			for _, file := range []string{AdminFile, ControlTokenFile} {
+				if err := os.Remove(filepath.Join(dir, file)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			c, _ := New(optionsFor(dir))
+			if err := c.Start(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-		}
-		c, _ := New(optionsFor(dir))
-		if err := c.Start(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		if _, _, err := c.Tokens.Revoke(t.Context(), identity.TokenID(joinToken(t, c))); err != nil {
-			t.Fatal(err)
-		}
-		if err := c.Stop(); err != nil {
-			t.Fatal(err)
+			if _, _, err := c.Tokens.Revoke(t.Context(), identity.TokenID(joinToken(t, c))); err != nil {
+				t.Fatal(err)
+			}
+			if err := c.Stop(); err != nil {
+				t.Fatal(err)
+			}
+		})
+		if aside, _ := filepath.Glob(filepath.Join(dir, "*.damaged")); len(aside) > 0 || warnings != "" {
+			t.Errorf("set aside: %v; the log is\n%s", aside, warnings)
 		}
 	})
-	if aside, _ := filepath.Glob(filepath.Join(dir, "*.damaged")); len(aside) > 0 || warnings != "" {
-		t.Errorf("set aside: %v; the log is\n%s", aside, warnings)
-	}
 }
 
 func TestLooseModesAreRestricted(t *testing.T) {
-	files := []string{AdminFile, JoinTokenFile, ControlTokenFile, "store/raft.db", "identity/seal.key"}
-	_, dir, warnings := restartedAfter(t, func(dir string) {
+	testenv.Bubble(t, func(t *testing.T) {
+		files := []string{AdminFile, JoinTokenFile, ControlTokenFile, "store/raft.db", "identity/seal.key"}
+		_, dir, warnings := restartedAfter(t, func(dir string) {
+			for _, name := range files {
+				if err := os.Chmod(filepath.Join(dir, name), 0o644); err != nil {
+					t.Fatal(err)
+				}
+			}
+		})
 		for _, name := range files {
-			if err := os.Chmod(filepath.Join(dir, name), 0o644); err != nil {
-				t.Fatal(err)
+			info, err := os.Stat(filepath.Join(dir, name))
+			if err != nil || info.Mode().Perm() != 0o600 {
+				t.Errorf("%s: %v, %v", name, info.Mode(), err)
+			}
+			if !strings.Contains(warnings, filepath.Join(dir, name)) {
+				t.Errorf("%s is not in the log:\n%s", name, warnings)
 			}
 		}
 	})
-	for _, name := range files {
-		info, err := os.Stat(filepath.Join(dir, name))
-		if err != nil || info.Mode().Perm() != 0o600 {
-			t.Errorf("%s: %v, %v", name, info.Mode(), err)
-		}
-		if !strings.Contains(warnings, filepath.Join(dir, name)) {
-			t.Errorf("%s is not in the log:\n%s", name, warnings)
-		}
-	}
 }

@@ -104,11 +104,10 @@ func prepareBootstrap(o Options) error {
 // node must create the cluster.
 func findCluster(ctx context.Context, o Options) (serverID string, err error) {
 	create, err := o.Replication.Bootstrap.Run(ctx, func(ctx context.Context, member bootstrap.Peer) error {
-		at := o
-		at.Replication.Join = func(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
+		join := func(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 			return o.Replication.JoinMember(ctx, member, m)
 		}
-		serverID, err = requestJoin(ctx, at, func() error { return nil })
+		serverID, err = requestJoin(ctx, o, join, func() error { return nil })
 		return err
 	})
 	if err != nil || !create {
@@ -121,9 +120,8 @@ func findCluster(ctx context.Context, o Options) (serverID string, err error) {
 	return "", beginFirstStart(o)
 }
 
-// abandonAfter is the time without a leader before an unused cluster is abandoned. An election takes a few
-// seconds.
-const abandonAfter = 10 * time.Second
+// abandonAfter returns the time without a leader before an unused cluster is abandoned.
+func (c *Control) abandonAfter() time.Duration { return 2 * c.Leadership.ElectionWait() }
 
 // awaitJoined waits until this control node is a voter. It may return [ErrAbandoned].
 func (c *Control) awaitJoined(ctx context.Context) error {
@@ -131,7 +129,7 @@ func (c *Control) awaitJoined(ctx context.Context) error {
 		return c.store.Replica.WaitJoined(ctx)
 	}
 	for {
-		waiting, cancel := context.WithTimeout(ctx, abandonAfter)
+		waiting, cancel := context.WithTimeout(ctx, c.abandonAfter())
 		err := c.store.Replica.WaitJoined(waiting)
 		cancel()
 		if err == nil || ctx.Err() != nil {
@@ -177,7 +175,7 @@ func (c *Control) settle(ctx context.Context) {
 			led = c.options.Now()
 			b.SetState(bootstrap.Member)
 		}
-		if c.options.Now().Sub(led) >= abandonAfter {
+		if c.options.Now().Sub(led) >= c.abandonAfter() {
 			if err := c.abandonIfLost(ctx); err != nil {
 				c.options.Replication.OnBroken(err)
 				return

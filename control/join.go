@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/cluster/backoff"
 	"github.com/pyserve/pyserve/config/datafile"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/replication"
@@ -28,11 +29,13 @@ type Replication struct {
 	Address string
 	// Network returns the raft transport for the given TLS configs.
 	Network func(server, client *tls.Config) *store.Network
+	// Timeout is the raft timeout; see [store.Options.RaftTimeout].
+	Timeout time.Duration
 	// Peers sends requests to other control nodes. Required if Address is set.
 	Peers replication.Peers
 	// Join sends a join request to a running control node when the data directory is empty. If nil, a new
 	// cluster is created.
-	Join func(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error)
+	Join JoinFunc
 	// Endpoints are additional addresses at which to look for control nodes that have moved.
 	Endpoints []string
 	// JoinToken returns the control token that Join sends. Required if Join is set.
@@ -51,6 +54,10 @@ type Replication struct {
 	// Seeds, if non-nil, is called with the peers' gossip addresses at startup and after each change.
 	Seeds func(addresses []string)
 }
+
+// JoinFunc sends a join request once. A failure that is not a refusal matches
+// [replication.ErrJoinInterrupted] or [replication.ErrUnreachable].
+type JoinFunc func(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error)
 
 // joiningFile marks an incomplete join and holds the join's request ID. Without this marker, starting without
 // --join would adopt the received files as a new cluster's identity.
@@ -76,16 +83,43 @@ func joinCluster(ctx context.Context, o Options) (serverID string, err error) {
 	if _, err := o.Replication.JoinToken(); err != nil {
 		return "", err
 	}
-	return requestJoin(ctx, o, func() error { return finishMove(o) })
+	return requestJoin(ctx, o, o.joinWithRetries, func() error { return finishMove(o) })
+}
+
+const (
+	// joinRetryLimit is how long a join waits for the cluster to have a leader again.
+	joinRetryLimit = 2 * time.Minute
+	joinRetryDelay = 500 * time.Millisecond
+)
+
+// joinWithRetries repeats an interrupted join. An address that has never responded is probably
+// mistyped, so that error is returned immediately.
+func (o Options) joinWithRetries(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
+	deadline := time.Now().Add(joinRetryLimit)
+	for repeated := false; ; repeated = true {
+		response, err := o.Replication.Join(ctx, m)
+		temporary := errors.Is(err, replication.ErrJoinInterrupted) ||
+			repeated && errors.Is(err, replication.ErrUnreachable)
+		if !temporary || time.Now().After(deadline) {
+			return response, err
+		}
+
+		if !repeated {
+			o.Logger.Warn("the join was interrupted; retrying", "limit", joinRetryLimit, "error", err)
+		}
+		if err := backoff.Sleep(ctx, joinRetryDelay); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // requestJoin joins a cluster, calls admitted, and then stores the cluster's identity.
-func requestJoin(ctx context.Context, o Options, admitted func() error) (serverID string, err error) {
+func requestJoin(ctx context.Context, o Options, join JoinFunc, admitted func() error) (serverID string, err error) {
 	request, err := joinRequestID(filepath.Join(o.DataDir, joiningFile))
 	if err != nil {
 		return "", err
 	}
-	response, err := o.Replication.Join(ctx, &fleetv1.JoinRequest{
+	response, err := join(ctx, &fleetv1.JoinRequest{
 		Name: o.Name, RaftAddress: o.Replication.Address, Endpoint: o.Endpoint, Version: o.Version, RequestId: request[:],
 		CommandVersion: store.CommandVersion,
 	})

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pyserve/pyserve/cluster/backoff"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
@@ -39,7 +40,7 @@ func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID st
 	peerTLS := func() (server, client *tls.Config, err error) { return c.ca.PeerTLS(o.Name) }
 	so := store.Options{
 		Dir: storeDir(o), Name: o.Name, Key: c.openIdentity, Logger: o.Logger, Now: o.Now, Lock: lock,
-		Network: storeNetwork(o.Replication, peerTLS), Server: serverID,
+		Network: storeNetwork(o.Replication, peerTLS), Server: serverID, RaftTimeout: o.Replication.Timeout,
 		ForceSingle: o.Replication.ForceSingle, OnDiskHang: o.Replication.OnDiskHang,
 		OnBroken: o.Replication.OnBroken, BeforeWrite: o.beforeWrite,
 	}
@@ -68,6 +69,7 @@ func (c *Control) openIdentity(used bool) (seal []byte, err error) {
 
 // prepareDataDir finishes a join and creates the admin context and the token files.
 func (c *Control) prepareDataDir(ctx context.Context) error {
+	joining := hasMarker(c.options, joiningFile)
 	if err := c.awaitJoined(ctx); err != nil {
 		return err
 	}
@@ -80,16 +82,37 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	if err := c.admin.Init(); err != nil {
 		return err
 	}
-	// Without a leader, the local store may not yet contain the tokens in the token files. Defer checking the
-	// files rather than wait, because the outage may be long.
-	if len(c.store.Replica.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
+
+	// A new control node has no token files yet, so it waits through an election. A restarted one
+	// does not, because the outage may be long and its nodes need it.
+	deadline := time.Now()
+	if joining {
+		deadline = deadline.Add(joinRetryLimit)
+	}
+	err := c.ensureTokenFiles(ctx)
+	for errors.Is(err, store.ErrNotLeader) && time.Now().Before(deadline) {
+		if err := backoff.Sleep(ctx, joinRetryDelay); err != nil {
+			return err
+		}
+		err = c.ensureTokenFiles(ctx)
+	}
+	if errors.Is(err, store.ErrNotLeader) && c.Leadership.Replicated() {
 		c.Tokens.DeferFiles()
 		return nil
 	}
-	if err := c.Tokens.EnsureFiles(ctx); err != nil {
+	if err != nil {
 		return err
 	}
 	return removeMarker(c.options, firstStartFile)
+}
+
+// ensureTokenFiles returns [store.ErrNotLeader] if there is no leader. The local store may then lack
+// the tokens in the files.
+func (c *Control) ensureTokenFiles(ctx context.Context) error {
+	if len(c.store.Replica.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
+		return store.ErrNotLeader
+	}
+	return c.Tokens.EnsureFiles(ctx)
 }
 
 // catchUpTimeout is the maximum time Start waits for the leader's latest writes.

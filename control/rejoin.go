@@ -54,7 +54,7 @@ func (c *Control) joinAgain(ctx context.Context) error {
 		return err
 	}
 	var fresh *store.Lock
-	serverID, err := requestJoin(ctx, o, func() error {
+	serverID, err := requestJoin(ctx, o, o.joinWithRetries, func() error {
 		aside, err := moveAway(o)
 		if err == nil {
 			o.Logger.Info("moved this control node's empty cluster aside", "to", aside)

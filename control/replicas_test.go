@@ -79,31 +79,35 @@ func (l *logLines) String() string {
 func (l *logLines) has(text string) bool { return strings.Contains(l.String(), text) }
 
 func TestLeaderStoresDeparturesOfOtherControlsNodes(t *testing.T) {
-	c := start(t, optionsFor(t.TempDir()))
-	enrol(t, c, "n1")
-	enrol(t, c, "n2")
-	send := connectFollower(t, c)
-	send(leftAt("n1"))
-	testenv.Eventually(t, "n1 is stored as left", func() bool { n, _ := c.store.Node("n1"); return n.Left })
-	if n, _ := c.store.Node("n2"); n.Left {
-		t.Error("so is n2")
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c := start(t, optionsFor(t.TempDir()))
+		enrol(t, c, "n1")
+		enrol(t, c, "n2")
+		send := connectFollower(t, c)
+		send(leftAt("n1"))
+		testenv.Eventually(t, "n1 is stored as left", func() bool { n, _ := c.store.Node("n1"); return n.Left })
+		if n, _ := c.store.Node("n2"); n.Left {
+			t.Error("so is n2")
+		}
+	})
 }
 
 // Without a quorum, writes block. The former leader must still notice that it has lost leadership.
 func TestBlockedWriteDoesNotHideTheLossOfLeadership(t *testing.T) {
-	log, o := &logLines{}, optionsFor(t.TempDir())
-	o.Logger = slog.New(slog.NewTextHandler(log, nil))
-	c := start(t, o)
-	enrol(t, c, "n1")
-	testenv.Eventually(t, "the control leads", func() bool { return log.has("this control node is now the leader") })
-	defer c.Nodes.Freeze()()
-	send := connectFollower(t, c)
-	send(leftAt("n1"))
-	send(leftAt("n1")) // the leader reads the first message
-	if err := c.store.Close(); err != nil {
-		t.Fatal(err)
-	}
-	send(leftAt("n1")) // a closed store signals no change
-	testenv.Eventually(t, "the loss of leadership is noticed", func() bool { return log.has("this control node is no longer the leader") })
+	testenv.Bubble(t, func(t *testing.T) {
+		log, o := &logLines{}, optionsFor(t.TempDir())
+		o.Logger = slog.New(slog.NewTextHandler(log, nil))
+		c := start(t, o)
+		enrol(t, c, "n1")
+		testenv.Eventually(t, "the control leads", func() bool { return log.has("this control node is now the leader") })
+		defer c.Nodes.Freeze()()
+		send := connectFollower(t, c)
+		send(leftAt("n1"))
+		send(leftAt("n1")) // the leader reads the first message
+		if err := c.store.Close(); err != nil {
+			t.Fatal(err)
+		}
+		send(leftAt("n1")) // a closed store signals no change
+		testenv.Eventually(t, "the loss of leadership is noticed", func() bool { return log.has("this control node is no longer the leader") })
+	})
 }

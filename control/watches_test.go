@@ -92,147 +92,163 @@ func changeRollout(t *testing.T, c *Control, action operatorv1.RolloutAction) {
 
 func TestPredictedHarmIsRefusedUnlessAccepted(t *testing.T) {
 	t.Parallel()
-	c, n := startWatched(t, t.TempDir())
-	n.mu.Lock()
-	n.unreachable = map[string]string{"web": "connection refused"}
-	n.mu.Unlock()
-	// The active config's strategy applies, although the new one names none.
-	closed := Document{Data: []byte("server: {reverse_proxy: [{name: web, path: /web, port: 2}]}")}
-	for _, o := range []*operatorv1.ApplyOptions{{DryRun: true}, {}} {
-		result, _ := apply(t, c, closed, o)
-		checkOutcome(t, result, refused, 1, "100% of the recent successful requests: requests to route web would have no reachable")
-		if !result.GetPredictedHarm() {
-			t.Errorf("with %v, the result %v is not marked as predicted harm", o, result)
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startWatched(t, t.TempDir())
+		n.mu.Lock()
+		n.unreachable = map[string]string{"web": "connection refused"}
+		n.mu.Unlock()
+		// The active config's strategy applies, although the new one names none.
+		closed := Document{Data: []byte("server: {reverse_proxy: [{name: web, path: /web, port: 2}]}")}
+		for _, o := range []*operatorv1.ApplyOptions{{DryRun: true}, {}} {
+			result, _ := apply(t, c, closed, o)
+			checkOutcome(t, result, refused, 1, "100% of the recent successful requests: requests to route web would have no reachable")
+			if !result.GetPredictedHarm() {
+				t.Errorf("with %v, the result %v is not marked as predicted harm", o, result)
+			}
+			awaitNothingPrepared(t, n.Node)
 		}
-		awaitNothingPrepared(t, n.Node)
-	}
-	result, _ := apply(t, c, closed, &operatorv1.ApplyOptions{DryRun: true, NoBackendContact: true})
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, 1, "")
-	result, _ = apply(t, c, closed, &operatorv1.ApplyOptions{AcceptHarm: true})
-	checkOutcome(t, result, appliedOutcome, 2, "")
-	if all, err := c.store.Watches(); err != nil || len(all) != 1 || !slices.Equal(all[0].GetAccepted(), []string{"web"}) {
-		t.Errorf("got the watches %v, %v, want one that accepts the harm to web", all, err)
-	}
+		result, _ := apply(t, c, closed, &operatorv1.ApplyOptions{DryRun: true, NoBackendContact: true})
+		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, 1, "")
+		result, _ = apply(t, c, closed, &operatorv1.ApplyOptions{AcceptHarm: true})
+		checkOutcome(t, result, appliedOutcome, 2, "")
+		if all, err := c.store.Watches(); err != nil || len(all) != 1 || !slices.Equal(all[0].GetAccepted(), []string{"web"}) {
+			t.Errorf("got the watches %v, %v, want one that accepts the harm to web", all, err)
+		}
+	})
 }
 
 func TestWatchRollsBackOnOneNode(t *testing.T) {
 	t.Parallel()
-	c, n := startWatched(t, t.TempDir())
-	n.fail("web", 2)
-	result, _ := apply(t, c, watchedDocument("port: 2"), safely)
-	checkOutcome(t, result, refused, 3, "route web: 100% of")
-	checkRevision(t, c, 3, n.Node)
-	history := c.Revisions.List(0)
-	if history[0].GetDigest() != history[2].GetDigest() || !strings.Contains(history[0].GetMessage(), "revision 2 was rolled back") {
-		t.Errorf("the history is %v, want a rollback to revision 1", history)
-	}
-	awaitWatch(t, c, "", 2, operatorv1.RolloutRolledBack) // the rollback is not watched
-	_, entries := c.Audit.Entries()
-	if last := entries[len(entries)-1]; last.Role != "control" || last.Method != "Rollback" {
-		t.Errorf("the audit trail ends with %+v", last)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startWatched(t, t.TempDir())
+		n.fail("web", 2)
+		result, _ := apply(t, c, watchedDocument("port: 2"), safely)
+		checkOutcome(t, result, refused, 3, "route web: 100% of")
+		checkRevision(t, c, 3, n.Node)
+		history := c.Revisions.List(0)
+		if history[0].GetDigest() != history[2].GetDigest() || !strings.Contains(history[0].GetMessage(), "revision 2 was rolled back") {
+			t.Errorf("the history is %v, want a rollback to revision 1", history)
+		}
+		awaitWatch(t, c, "", 2, operatorv1.RolloutRolledBack) // the rollback is not watched
+		_, entries := c.Audit.Entries()
+		if last := entries[len(entries)-1]; last.Role != "control" || last.Method != "Rollback" {
+			t.Errorf("the audit trail ends with %+v", last)
+		}
+	})
 }
 
 func TestWatchEndsByItself(t *testing.T) {
 	t.Parallel()
-	c := start(t, optionsFor(t.TempDir()))
-	mustApply(t, c, watchedDocument("port: 1"))
-	for i, watch := range []string{"0s", "1ms"} {
-		d := Document{Data: []byte(strings.Replace(string(watchedDocument("port: 2").Data), "1h", watch, 1))}
-		result, _ := apply(t, c, d, safely)
-		checkOutcome(t, result, appliedOutcome, uint64(i+2), "")
-		if got := len(c.Rollouts.Watches.List()); got != i {
-			t.Errorf("with watch: %s, there are %d watches, want %d", watch, got, i)
+	testenv.Bubble(t, func(t *testing.T) {
+		c := start(t, optionsFor(t.TempDir()))
+		mustApply(t, c, watchedDocument("port: 1"))
+		for i, watch := range []string{"0s", "1ms"} {
+			d := Document{Data: []byte(strings.Replace(string(watchedDocument("port: 2").Data), "1h", watch, 1))}
+			result, _ := apply(t, c, d, safely)
+			checkOutcome(t, result, appliedOutcome, uint64(i+2), "")
+			if got := len(c.Rollouts.Watches.List()); got != i {
+				t.Errorf("with watch: %s, there are %d watches, want %d", watch, got, i)
+			}
 		}
-	}
-	if s := c.Rollouts.Watches.Status(""); s.RolloutState() != operatorv1.RolloutDone || !strings.Contains(s.GetReason(), "too little traffic") {
-		t.Errorf("the status is %v", s)
-	}
+		if s := c.Rollouts.Watches.Status(""); s.RolloutState() != operatorv1.RolloutDone || !strings.Contains(s.GetReason(), "too little traffic") {
+			t.Errorf("the status is %v", s)
+		}
+	})
 }
 
 func TestWatchKeepsANewRestriction(t *testing.T) {
 	t.Parallel()
-	c, n := startWatched(t, t.TempDir())
-	other := newBusyNode("n2", "web")
-	join(t, c, other.Node)
-	n.fail("web", 2)
-	other.fail("web", 2)
-	result, _ := apply(t, c, watchedDocument("port: 2, ip: {allow: [10.0.0.0/8]}"), safely)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE, 2, "would remove an access restriction")
-	checkRevision(t, c, 2, n.Node, other.Node)
-	reported := func() bool {
-		return slices.ContainsFunc(c.Problems(t.Context(), nil), func(f *problems.Finding) bool {
-			return f.GetKind() == problems.Rollout && !f.GetNotice()
-		})
-	}
-	if !reported() {
-		t.Error("the regression is not a problem")
-	}
-	changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE)
-	if reported() {
-		t.Error("the regression is still a problem after promote")
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startWatched(t, t.TempDir())
+		other := newBusyNode("n2", "web")
+		join(t, c, other.Node)
+		n.fail("web", 2)
+		other.fail("web", 2)
+		result, _ := apply(t, c, watchedDocument("port: 2, ip: {allow: [10.0.0.0/8]}"), safely)
+		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE, 2, "would remove an access restriction")
+		checkRevision(t, c, 2, n.Node, other.Node)
+		reported := func() bool {
+			return slices.ContainsFunc(c.Problems(t.Context(), nil), func(f *problems.Finding) bool {
+				return f.GetKind() == problems.Rollout && !f.GetNotice()
+			})
+		}
+		if !reported() {
+			t.Error("the regression is not a problem")
+		}
+		changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE)
+		if reported() {
+			t.Error("the regression is still a problem after promote")
+		}
+	})
 }
 
 func TestWatchEndsWithTheOwnersNextChange(t *testing.T) {
 	t.Parallel()
-	c := start(t, optionsFor(t.TempDir()))
-	mustApply(t, c, watchedDocument("port: 1"))
-	mustApply(t, c, watchedDocument("port: 2"))
-	awaitWatch(t, c, "", 2, operatorv1.RolloutWatching)
-	rollBackTeam(t, c, "", 0)
-	awaitWatch(t, c, "", 2, operatorv1.RolloutDone)
+	testenv.Bubble(t, func(t *testing.T) {
+		c := start(t, optionsFor(t.TempDir()))
+		mustApply(t, c, watchedDocument("port: 1"))
+		mustApply(t, c, watchedDocument("port: 2"))
+		awaitWatch(t, c, "", 2, operatorv1.RolloutWatching)
+		rollBackTeam(t, c, "", 0)
+		awaitWatch(t, c, "", 2, operatorv1.RolloutDone)
 
-	mustApply(t, c, watchedDocument("port: 4"))
-	mustApply(t, c, watchedDocument("port: 5"))
-	changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT)
-	awaitWatch(t, c, "", 5, operatorv1.RolloutAborted)
-	if history := c.Revisions.List(0); history[0].GetDigest() != history[2].GetDigest() {
-		t.Errorf("the history is %v, want a rollback to revision 4", history)
-	}
+		mustApply(t, c, watchedDocument("port: 4"))
+		mustApply(t, c, watchedDocument("port: 5"))
+		changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT)
+		awaitWatch(t, c, "", 5, operatorv1.RolloutAborted)
+		if history := c.Revisions.List(0); history[0].GetDigest() != history[2].GetDigest() {
+			t.Errorf("the history is %v, want a rollback to revision 4", history)
+		}
+	})
 }
 
 func TestWatchRevertsOnlyItsOwner(t *testing.T) {
 	t.Parallel()
-	c, n := startWatched(t, t.TempDir(), "shop/v1")
-	createTeams(t, c, "shop", "blog")
-	mustApply(t, c, teamDocument("shop", "v1", "port: 1"))
-	mustApply(t, c, teamDocument("blog", "v1", "port: 1"))
-	shop, blog := c.store.Active().Number-1, c.store.Active().Number
-	n.fail("shop/v1", 0)
-	awaitWatch(t, c, "shop", shop, operatorv1.RolloutRolledBack)
-	checkRouteNames(t, c, "blog/v1 web")
-	awaitWatch(t, c, "blog", blog, operatorv1.RolloutWatching)
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startWatched(t, t.TempDir(), "shop/v1")
+		createTeams(t, c, "shop", "blog")
+		mustApply(t, c, teamDocument("shop", "v1", "port: 1"))
+		mustApply(t, c, teamDocument("blog", "v1", "port: 1"))
+		shop, blog := c.store.Active().Number-1, c.store.Active().Number
+		n.fail("shop/v1", 0)
+		awaitWatch(t, c, "shop", shop, operatorv1.RolloutRolledBack)
+		checkRouteNames(t, c, "blog/v1 web")
+		awaitWatch(t, c, "blog", blog, operatorv1.RolloutWatching)
+	})
 }
 
 func TestWatchSurvivesARestart(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	c, n := start(t, optionsFor(dir)), newBusyNode("n1", "web")
-	peer := enrol(t, c, "n1")
-	connect(t, c, peer, n.Node)
-	mustApply(t, c, watchedDocument("port: 1"))
-	mustApply(t, c, watchedDocument("port: 2"))
-	if err := c.Stop(); err != nil {
-		t.Fatal(err)
-	}
-	_ = n.Wait() // the stream ends with the control node
-	n.fail("web", 2)
-	c = start(t, optionsFor(dir))
-	connect(t, c, peer, n.Node)
-	awaitWatch(t, c, "", 2, operatorv1.RolloutRolledBack)
-	checkRevision(t, c, 3, n.Node)
+	testenv.Bubble(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c, n := start(t, optionsFor(dir)), newBusyNode("n1", "web")
+		peer := enrol(t, c, "n1")
+		connect(t, c, peer, n.Node)
+		mustApply(t, c, watchedDocument("port: 1"))
+		mustApply(t, c, watchedDocument("port: 2"))
+		if err := c.Stop(); err != nil {
+			t.Fatal(err)
+		}
+		_ = n.Wait() // the stream ends with the control node
+		n.fail("web", 2)
+		c = start(t, optionsFor(dir))
+		connect(t, c, peer, n.Node)
+		awaitWatch(t, c, "", 2, operatorv1.RolloutRolledBack)
+		checkRevision(t, c, 3, n.Node)
+	})
 }
 
 func TestWatchOfARevisionThatWavesRolledBackIsRemoved(t *testing.T) {
 	t.Parallel()
-	c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Worse, "route /p2: 100% failed")))
-	join(t, c, newBusyNode("n1").Node, newBusyNode("n2").Node)
-	mustApply(t, c, document(1))
-	result, _ := apply(t, c, document(1, 2), &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_SAFE})
-	checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
-	testenv.Eventually(t, "the watch is removed", func() bool {
-		all, err := c.store.Watches()
-		return err == nil && len(all) == 0
+	testenv.Bubble(t, func(t *testing.T) {
+		c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Worse, "route /p2: 100% failed")))
+		join(t, c, newBusyNode("n1").Node, newBusyNode("n2").Node)
+		mustApply(t, c, document(1))
+		result, _ := apply(t, c, document(1, 2), &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_SAFE})
+		checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
+		testenv.Eventually(t, "the watch is removed", func() bool {
+			all, err := c.store.Watches()
+			return err == nil && len(all) == 0
+		})
 	})
 }

@@ -30,68 +30,76 @@ func checkAborted(t *testing.T, c *Control, nodes []*fleettest.Node) {
 }
 
 func TestRestoreEndsARolloutInWaves(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
-	backup := backupOf(t, c)
-	begin(t, c, nodes)
-	restoreFrom(t, c, backup)
-	checkAborted(t, c, nodes)
+	testenv.Bubble(t, func(t *testing.T) {
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		backup := backupOf(t, c)
+		begin(t, c, nodes)
+		restoreFrom(t, c, backup)
+		checkAborted(t, c, nodes)
+	})
 }
 
 func TestNewReleaseKeyEndsARolloutInWaves(t *testing.T) {
-	c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, "")))
-	nodes := []*fleettest.Node{newTrustingNode("n1").Node, newTrustingNode("n2").Node}
-	join(t, c, nodes...)
-	mustApply(t, c, document(1))
-	begin(t, c, nodes)
-	rotateReleaseKey(t, c)
-	checkAborted(t, c, nodes)
+	testenv.Bubble(t, func(t *testing.T) {
+		c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, "")))
+		nodes := []*fleettest.Node{newTrustingNode("n1").Node, newTrustingNode("n2").Node}
+		join(t, c, nodes...)
+		mustApply(t, c, document(1))
+		begin(t, c, nodes)
+		rotateReleaseKey(t, c)
+		checkAborted(t, c, nodes)
+	})
 }
 
 func TestRestoreAfterARolledBackRolloutIsInTheJournal(t *testing.T) {
-	verdict := verdictOf(evidence.Worse, "route /p2: 100% failed")
-	c, nodes := fourNodes(t, t.TempDir(), verdict)
-	backup := backupOf(t, c)
-	apply(t, c, document(1, 2), inWaves)
-	awaitReturn(t, c, nodes...)
-	if restored := eventsOf(c, journal.RevisionRestored); len(restored) > 0 {
-		t.Errorf("the return of the nodes looks like a restore: %q", restored)
-	}
-	restoreFrom(t, c, backup)
-	testenv.Eventually(t, "the restore is in the journal", func() bool { return len(eventsOf(c, journal.RevisionRestored)) == 1 })
+	testenv.Bubble(t, func(t *testing.T) {
+		verdict := verdictOf(evidence.Worse, "route /p2: 100% failed")
+		c, nodes := fourNodes(t, t.TempDir(), verdict)
+		backup := backupOf(t, c)
+		apply(t, c, document(1, 2), inWaves)
+		awaitReturn(t, c, nodes...)
+		if restored := eventsOf(c, journal.RevisionRestored); len(restored) > 0 {
+			t.Errorf("the return of the nodes looks like a restore: %q", restored)
+		}
+		restoreFrom(t, c, backup)
+		testenv.Eventually(t, "the restore is in the journal", func() bool { return len(eventsOf(c, journal.RevisionRestored)) == 1 })
+	})
 }
 
 func TestNodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
-	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
-	o.Members = func() []Member {
-		return []Member{{Name: "n1", State: "alive"}, {Name: "n2", State: "alive"}, {Name: "n3", State: "alive"}}
-	}
-	var late atomic.Bool
-	prepare := o.prepareWaves
-	o.prepareWaves = func(c *Control, w *waves.Options) {
-		prepare(c, w)
-		w.Now = func() time.Time {
-			if late.Load() {
-				return time.Now().Add(10 * time.Second)
-			}
-			return time.Now()
+	testenv.Bubble(t, func(t *testing.T) {
+		o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
+		o.Members = func() []Member {
+			return []Member{{Name: "n1", State: "alive"}, {Name: "n2", State: "alive"}, {Name: "n3", State: "alive"}}
 		}
-	}
-	c := start(t, o)
-	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
-	join(t, c, nodes...)
-	mustApply(t, c, document(1))
-	first, others := begin(t, c, nodes)
-	if err := first.Close(); err == nil {
-		t.Error("the connection did not break")
-	}
-	late.Store(true)
-	testenv.Eventually(t, "the rollout ends", func() bool { return c.Waves.Status().GetState() == "rolled_back" })
-	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "may be partitioned") ||
-		!strings.Contains(reason, "node "+first.Name+" disconnected from the control node") {
-		t.Errorf("the reason is %q", reason)
-	}
-	first.Connect(serving(c, registeredPeer(t, c, first.Name)))
-	awaitReturn(t, c, append(others, first)...)
+		var late atomic.Bool
+		prepare := o.prepareWaves
+		o.prepareWaves = func(c *Control, w *waves.Options) {
+			prepare(c, w)
+			w.Now = func() time.Time {
+				if late.Load() {
+					return time.Now().Add(10 * time.Second)
+				}
+				return time.Now()
+			}
+		}
+		c := start(t, o)
+		nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
+		join(t, c, nodes...)
+		mustApply(t, c, document(1))
+		first, others := begin(t, c, nodes)
+		if err := first.Close(); err == nil {
+			t.Error("the connection did not break")
+		}
+		late.Store(true)
+		testenv.Eventually(t, "the rollout ends", func() bool { return c.Waves.Status().GetState() == "rolled_back" })
+		if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "may be partitioned") ||
+			!strings.Contains(reason, "node "+first.Name+" disconnected from the control node") {
+			t.Errorf("the reason is %q", reason)
+		}
+		first.Connect(serving(c, registeredPeer(t, c, first.Name)))
+		awaitReturn(t, c, append(others, first)...)
+	})
 }
 
 // interrupted is a control node that restarts during a rollout in waves.
@@ -129,29 +137,33 @@ func (i *interrupted) stopSteps() {
 }
 
 func TestWavesDoNotBeginAfterTheControlStopsDuringThePreparation(t *testing.T) {
-	i := startInterrupted(t)
-	_, err := i.Rollouts.Apply(t.Context(), "admin", document(1, 2), inWaves, func(e *operatorv1.ApplyEvent) {
-		if e.GetNode() != nil {
-			i.EndStreams()
+	testenv.Bubble(t, func(t *testing.T) {
+		i := startInterrupted(t)
+		_, err := i.Rollouts.Apply(t.Context(), "admin", document(1, 2), inWaves, func(e *operatorv1.ApplyEvent) {
+			if e.GetNode() != nil {
+				i.EndStreams()
+			}
+		})
+		errorIs(t, err, fleet.ErrClosed)
+		i.restart(t, i.options, evidence.NotWorse)
+		checkRevision(t, i.Control, 1, i.nodes...)
+		if r := i.Waves.Latest(); r != nil {
+			t.Errorf("the rollout %v has begun", r)
 		}
+		result, _ := apply(t, i.Control, document(1, 2), inWaves)
+		checkOutcome(t, result, appliedOutcome, 2, "")
 	})
-	errorIs(t, err, fleet.ErrClosed)
-	i.restart(t, i.options, evidence.NotWorse)
-	checkRevision(t, i.Control, 1, i.nodes...)
-	if r := i.Waves.Latest(); r != nil {
-		t.Errorf("the rollout %v has begun", r)
-	}
-	result, _ := apply(t, i.Control, document(1, 2), inWaves)
-	checkOutcome(t, result, appliedOutcome, 2, "")
 }
 
 func TestForceSingleEndsARolloutInWaves(t *testing.T) {
-	i := startInterrupted(t)
-	begin(t, i.Control, i.nodes)
-	o := i.options
-	o.Replication.ForceSingle = true
-	i.restart(t, o, evidence.Inconclusive)
-	checkAborted(t, i.Control, i.nodes)
+	testenv.Bubble(t, func(t *testing.T) {
+		i := startInterrupted(t)
+		begin(t, i.Control, i.nodes)
+		o := i.options
+		o.Replication.ForceSingle = true
+		i.restart(t, o, evidence.Inconclusive)
+		checkAborted(t, i.Control, i.nodes)
+	})
 }
 
 func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
@@ -168,15 +180,17 @@ func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
 		{"the revision is active", activate, evidence.Worse, "done", 2},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			i := startInterrupted(t)
-			begin(t, i.Control, i.nodes)
-			i.stopSteps()
-			test.crash(t, i.Control, i.Waves.Latest())
-			i.restart(t, i.options, test.verdict)
-			testenv.Eventually(t, "the rollout is "+test.state, func() bool { return i.Waves.Status().GetState() == test.state })
-			awaitConverged(t, i.Control)
-			checkRevision(t, i.Control, test.number, i.nodes...)
-			mustApply(t, i.Control, document(3))
+			testenv.Bubble(t, func(t *testing.T) {
+				i := startInterrupted(t)
+				begin(t, i.Control, i.nodes)
+				i.stopSteps()
+				test.crash(t, i.Control, i.Waves.Latest())
+				i.restart(t, i.options, test.verdict)
+				testenv.Eventually(t, "the rollout is "+test.state, func() bool { return i.Waves.Status().GetState() == test.state })
+				awaitConverged(t, i.Control)
+				checkRevision(t, i.Control, test.number, i.nodes...)
+				mustApply(t, i.Control, document(3))
+			})
 		})
 	}
 }

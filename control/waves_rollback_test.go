@@ -208,15 +208,17 @@ func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 // fills up.
 func TestRepeatedRollbackEndsOnlyTheRollout(t *testing.T) {
 	t.Parallel()
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
-	mustApply(t, c, document(2))
-	result, _ := apply(t, c, document(3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true})
-	checkOutcome(t, result, detached, 2, "")
-	id := store.NewRequestID()
-	for range 2 {
-		result, err := c.Rollouts.Rollback(t.Context(), "admin", 0, &operatorv1.ApplyOptions{RequestId: id[:]}, new(story).emit)
-		errorIs(t, err, nil)
-		checkOutcome(t, result, appliedOutcome, 2, "")
-	}
-	checkRevision(t, c, 2, nodes...)
+	testenv.Bubble(t, func(t *testing.T) {
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		mustApply(t, c, document(2))
+		result, _ := apply(t, c, document(3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true})
+		checkOutcome(t, result, detached, 2, "")
+		id := store.NewRequestID()
+		for range 2 {
+			result, err := c.Rollouts.Rollback(t.Context(), "admin", 0, &operatorv1.ApplyOptions{RequestId: id[:]}, new(story).emit)
+			errorIs(t, err, nil)
+			checkOutcome(t, result, appliedOutcome, 2, "")
+		}
+		checkRevision(t, c, 2, nodes...)
+	})
 }

@@ -117,241 +117,261 @@ func eventsOf(c *Control, kind journal.Kind) (messages []string) {
 }
 
 func TestWavesReachEveryNode(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
-	result, s := apply(t, c, document(1, 2), inWaves)
-	checkOutcome(t, result, appliedOutcome, 2, "")
-	checkRevision(t, c, 2, nodes...)
-	if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{
-		"wave 1 of 3: updating 1 of 4 nodes", "wave 2 of 3: updating 2 of 4 nodes",
-	}) {
-		t.Errorf("the events are %q", got)
-	}
-	if restored := eventsOf(c, journal.RevisionRestored); len(restored) > 0 {
-		t.Errorf("the rollout looks like a restore: %q", restored)
-	}
-	if got := s.of("n1"); got[len(got)-1] != "committed" {
-		t.Errorf("the events of n1 are %q", got)
-	}
-	if status := c.Waves.Status(); status.GetState() != "done" || status.GetNew() != 4 || !c.Status.Nodes().GetConverged() {
-		t.Errorf("the rollout is %v", status)
-	}
-	mustApply(t, c, document(3)) // all at once
+	testenv.Bubble(t, func(t *testing.T) {
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
+		result, s := apply(t, c, document(1, 2), inWaves)
+		checkOutcome(t, result, appliedOutcome, 2, "")
+		checkRevision(t, c, 2, nodes...)
+		if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{
+			"wave 1 of 3: updating 1 of 4 nodes", "wave 2 of 3: updating 2 of 4 nodes",
+		}) {
+			t.Errorf("the events are %q", got)
+		}
+		if restored := eventsOf(c, journal.RevisionRestored); len(restored) > 0 {
+			t.Errorf("the rollout looks like a restore: %q", restored)
+		}
+		if got := s.of("n1"); got[len(got)-1] != "committed" {
+			t.Errorf("the events of n1 are %q", got)
+		}
+		if status := c.Waves.Status(); status.GetState() != "done" || status.GetNew() != 4 || !c.Status.Nodes().GetConverged() {
+			t.Errorf("the rollout is %v", status)
+		}
+		mustApply(t, c, document(3)) // all at once
+	})
 }
 
 func TestNodesRollBackAWorseRevision(t *testing.T) {
-	verdict := verdictOf(evidence.Inconclusive, "")
-	c, nodes := fourNodes(t, t.TempDir(), verdict)
-	first, others := begin(t, c, nodes)
-	status := c.Status.Nodes()
-	if status.GetConverged() || !strings.Contains(strings.Join(status.GetNotes(), " "), "revision 2 is being rolled out in waves") {
-		t.Errorf("the status during the rollout is %v", status)
-	}
-	if got := metricsOf(t, c); got["rollout running"] != 1 || got["rollout rolled_back"] != 0 || got["rollout_wave"] != 1 {
-		t.Errorf("the metrics during the rollout are %v", got)
-	}
-	for _, other := range []Document{document(3), document(1, 2), document(1)} {
-		result, _ := apply(t, c, other, nil)
-		checkOutcome(t, result, refused, 1, "revision 2 is being rolled out in waves")
-	}
-	if _, still := withNew(nodes, 2); !slices.Equal(still, others) {
-		t.Errorf("%d nodes have the old revision", len(still))
-	}
-	verdict.Store(&evidence.Result{Verdict: evidence.Worse, Reason: "route /p2: 100% failed"})
-	awaitReturn(t, c, append(others, first)...)
-	if status := c.Waves.Status(); status.GetState() != "rolled_back" || status.GetReason() != "route /p2: 100% failed" {
-		t.Errorf("the rollout is %v", status)
-	}
-	if got := metricsOf(t, c); got["rollout running"] != 0 || got["rollout rolled_back"] != 1 || got["rollout_wave"] != 0 {
-		t.Errorf("the metrics after the rollout are %v", got)
-	}
-	_, entries := c.Audit.Entries()
-	last := entries[len(entries)-1]
-	if what := "revision 2, wave 1: nodes return to revision 1: route /p2: 100% failed"; last.Role != "control" ||
-		last.Method != "EndRollout" || last.What != what || last.Outcome != audit.Done {
-		t.Errorf("the audit trail ends with %+v", last)
-	}
-	verdict.Store(&evidence.Result{Verdict: evidence.NotWorse})
-	mustApply(t, c, document(3))
-	checkRevision(t, c, 3, nodes...)
+	testenv.Bubble(t, func(t *testing.T) {
+		verdict := verdictOf(evidence.Inconclusive, "")
+		c, nodes := fourNodes(t, t.TempDir(), verdict)
+		first, others := begin(t, c, nodes)
+		status := c.Status.Nodes()
+		if status.GetConverged() || !strings.Contains(strings.Join(status.GetNotes(), " "), "revision 2 is being rolled out in waves") {
+			t.Errorf("the status during the rollout is %v", status)
+		}
+		if got := metricsOf(t, c); got["rollout running"] != 1 || got["rollout rolled_back"] != 0 || got["rollout_wave"] != 1 {
+			t.Errorf("the metrics during the rollout are %v", got)
+		}
+		for _, other := range []Document{document(3), document(1, 2), document(1)} {
+			result, _ := apply(t, c, other, nil)
+			checkOutcome(t, result, refused, 1, "revision 2 is being rolled out in waves")
+		}
+		if _, still := withNew(nodes, 2); !slices.Equal(still, others) {
+			t.Errorf("%d nodes have the old revision", len(still))
+		}
+		verdict.Store(&evidence.Result{Verdict: evidence.Worse, Reason: "route /p2: 100% failed"})
+		awaitReturn(t, c, append(others, first)...)
+		if status := c.Waves.Status(); status.GetState() != "rolled_back" || status.GetReason() != "route /p2: 100% failed" {
+			t.Errorf("the rollout is %v", status)
+		}
+		if got := metricsOf(t, c); got["rollout running"] != 0 || got["rollout rolled_back"] != 1 || got["rollout_wave"] != 0 {
+			t.Errorf("the metrics after the rollout are %v", got)
+		}
+		_, entries := c.Audit.Entries()
+		last := entries[len(entries)-1]
+		if what := "revision 2, wave 1: nodes return to revision 1: route /p2: 100% failed"; last.Role != "control" ||
+			last.Method != "EndRollout" || last.What != what || last.Outcome != audit.Done {
+			t.Errorf("the audit trail ends with %+v", last)
+		}
+		verdict.Store(&evidence.Result{Verdict: evidence.NotWorse})
+		mustApply(t, c, document(3))
+		checkRevision(t, c, 3, nodes...)
+	})
 }
 
 func TestApplyInWavesReportsWhyItEnded(t *testing.T) {
-	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.Worse, "route /p2: 100% failed"))
-	result, _ := apply(t, c, document(1, 2), inWaves)
-	checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
+	testenv.Bubble(t, func(t *testing.T) {
+		c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.Worse, "route /p2: 100% failed"))
+		result, _ := apply(t, c, document(1, 2), inWaves)
+		checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
+	})
 }
 
 func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
-	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
-	prepare := o.prepareWaves
-	o.prepareWaves = func(c *Control, w *waves.Options) {
-		prepare(c, w)
-		w.Interval = time.Hour
-		w.NewComparison = func() func([]evidence.Sample) evidence.Result {
-			looks := 0
-			return func([]evidence.Sample) evidence.Result {
-				if looks++; looks == 1 { // before a node has the revision
-					return evidence.Result{}
+	testenv.Bubble(t, func(t *testing.T) {
+		o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
+		prepare := o.prepareWaves
+		o.prepareWaves = func(c *Control, w *waves.Options) {
+			prepare(c, w)
+			w.Interval = time.Hour
+			w.NewComparison = func() func([]evidence.Sample) evidence.Result {
+				looks := 0
+				return func([]evidence.Sample) evidence.Result {
+					if looks++; looks == 1 { // before a node has the revision
+						return evidence.Result{}
+					}
+					return evidence.Result{Verdict: evidence.Worse, Reason: "route /p2: 100% failed"}
 				}
-				return evidence.Result{Verdict: evidence.Worse, Reason: "route /p2: 100% failed"}
 			}
 		}
-	}
-	c := start(t, o)
-	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}}
-	join(t, c, nodes...)
-	mustApply(t, c, document(1))
-	result, _ := apply(t, c, document(1, 2), inWaves)
-	checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
+		c := start(t, o)
+		nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}}
+		join(t, c, nodes...)
+		mustApply(t, c, document(1))
+		result, _ := apply(t, c, document(1, 2), inWaves)
+		checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
+	})
 }
 
 func TestNodeThatCrashesEndsTheRollout(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
-	first, others := begin(t, c, nodes)
-	if err := first.Close(); err == nil {
-		t.Error("the connection did not break")
-	}
-	first.BootID = "another process"
-	first.Connect(serving(c, registeredPeer(t, c, first.Name)))
-	awaitReturn(t, c, append(others, first)...)
-	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "node "+first.Name+" crashed") &&
-		!strings.Contains(reason, "may have crashed") {
-		t.Errorf("the reason is %q", reason)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		first, others := begin(t, c, nodes)
+		if err := first.Close(); err == nil {
+			t.Error("the connection did not break")
+		}
+		first.BootID = "another process"
+		first.Connect(serving(c, registeredPeer(t, c, first.Name)))
+		awaitReturn(t, c, append(others, first)...)
+		if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "node "+first.Name+" crashed") &&
+			!strings.Contains(reason, "may have crashed") {
+			t.Errorf("the reason is %q", reason)
+		}
+	})
 }
 
 func TestRollbackEndsARolloutInWaves(t *testing.T) {
-	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
-	begin(t, c, nodes)
-	var s story
-	result, err := c.Rollouts.Rollback(t.Context(), "admin", 0, nil, s.emit)
-	if err != nil {
-		t.Fatal(err)
-	}
-	checkOutcome(t, result, appliedOutcome, 1, "")
-	awaitReturn(t, c, nodes...)
-	if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); !errors.Is(err, waves.ErrNoRollout) ||
-		!strings.Contains(err.Error(), "pyservectl rollout status") {
-		t.Errorf("aborting a rollout that has ended: %v", err)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		begin(t, c, nodes)
+		var s story
+		result, err := c.Rollouts.Rollback(t.Context(), "admin", 0, nil, s.emit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		checkOutcome(t, result, appliedOutcome, 1, "")
+		awaitReturn(t, c, nodes...)
+		if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); !errors.Is(err, waves.ErrNoRollout) ||
+			!strings.Contains(err.Error(), "pyservectl rollout status") {
+			t.Errorf("aborting a rollout that has ended: %v", err)
+		}
+	})
 }
 
 func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
-	dir, verdict := t.TempDir(), verdictOf(evidence.Inconclusive, "")
-	c, err := New(judged(optionsFor(dir), verdict))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := c.Start(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
-	for _, n := range nodes {
-		n.Connect(serving(c, enrol(t, c, n.Name)))
-	}
-	testenv.Eventually(t, "all are connected", func() bool { return len(c.presence.DisconnectedNodes()) == 0 })
-	mustApply(t, c, document(1))
-	first, others := begin(t, c, nodes)
-	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE); err != nil ||
-		status.GetState() != "paused" {
-		t.Fatalf("%v, %v", status, err)
-	}
-	if err := c.Stop(); err != nil {
-		t.Fatal(err)
-	}
-	for _, n := range nodes {
-		n.Wait()
-	}
-	c = start(t, judged(optionsFor(dir), verdict))
-	for _, n := range nodes {
-		connect(t, c, registeredPeer(t, c, n.Name), n)
-	}
-	if with, _ := withNew(nodes, 2); len(with) != 1 || with[0] != first {
-		t.Errorf("%d nodes have revision 2 after the restart", len(with))
-	}
-	late := &fleettest.Node{Name: "late"}
-	join(t, c, late)
-	testenv.Eventually(t, "a new node gets the revision of most", func() bool { return late.Applied().GetRevision() == 1 })
-	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE); err != nil ||
-		status.GetReason() != "promoted by a user" {
-		t.Fatalf("%v, %v", status, err)
-	}
-	for _, n := range append(others, first, late) {
-		testenv.Eventually(t, n.Name+" has revision 2", func() bool { return n.Applied().GetRevision() == 2 })
-	}
-	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	testenv.Bubble(t, func(t *testing.T) {
+		dir, verdict := t.TempDir(), verdictOf(evidence.Inconclusive, "")
+		c, err := New(judged(optionsFor(dir), verdict))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := c.Start(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
+		for _, n := range nodes {
+			n.Connect(serving(c, enrol(t, c, n.Name)))
+		}
+		testenv.Eventually(t, "all are connected", func() bool { return len(c.presence.DisconnectedNodes()) == 0 })
+		mustApply(t, c, document(1))
+		first, others := begin(t, c, nodes)
+		if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE); err != nil ||
+			status.GetState() != "paused" {
+			t.Fatalf("%v, %v", status, err)
+		}
+		if err := c.Stop(); err != nil {
+			t.Fatal(err)
+		}
+		for _, n := range nodes {
+			n.Wait()
+		}
+		c = start(t, judged(optionsFor(dir), verdict))
+		for _, n := range nodes {
+			connect(t, c, registeredPeer(t, c, n.Name), n)
+		}
+		if with, _ := withNew(nodes, 2); len(with) != 1 || with[0] != first {
+			t.Errorf("%d nodes have revision 2 after the restart", len(with))
+		}
+		late := &fleettest.Node{Name: "late"}
+		join(t, c, late)
+		testenv.Eventually(t, "a new node gets the revision of most", func() bool { return late.Applied().GetRevision() == 1 })
+		if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE); err != nil ||
+			status.GetReason() != "promoted by a user" {
+			t.Fatalf("%v, %v", status, err)
+		}
+		for _, n := range append(others, first, late) {
+			testenv.Eventually(t, n.Name+" has revision 2", func() bool { return n.Applied().GetRevision() == 2 })
+		}
+		testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
+	})
 }
 
 func TestServerRolloutOfTheActiveOrTheNextConfiguration(t *testing.T) {
-	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
-	section := func(strategy string) Document {
-		d := document(len(strategy), 9)
-		d.Data = []byte(strings.Replace(string(d.Data), "server:\n", fmt.Sprintf("server:\n  rollout: {strategy: %s}\n", strategy), 1))
-		return d
-	}
-	for i, step := range []struct {
-		next  Document
-		waves int
-	}{{section("all"), 0}, {section("waves"), 2}, {document(7), 4}, {document(8), 4}} {
-		result, _ := apply(t, c, step.next, &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_CLUSTER})
-		checkOutcome(t, result, appliedOutcome, uint64(i+2), "")
-		if got := len(eventsOf(c, journal.RolloutWave)); got != step.waves {
-			t.Errorf("step %d: %d waves so far, want %d", i, got, step.waves)
+	testenv.Bubble(t, func(t *testing.T) {
+		c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
+		section := func(strategy string) Document {
+			d := document(len(strategy), 9)
+			d.Data = []byte(strings.Replace(string(d.Data), "server:\n", fmt.Sprintf("server:\n  rollout: {strategy: %s}\n", strategy), 1))
+			return d
 		}
-	}
+		for i, step := range []struct {
+			next  Document
+			waves int
+		}{{section("all"), 0}, {section("waves"), 2}, {document(7), 4}, {document(8), 4}} {
+			result, _ := apply(t, c, step.next, &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_CLUSTER})
+			checkOutcome(t, result, appliedOutcome, uint64(i+2), "")
+			if got := len(eventsOf(c, journal.RolloutWave)); got != step.waves {
+				t.Errorf("step %d: %d waves so far, want %d", i, got, step.waves)
+			}
+		}
+	})
 }
 
 func TestStatusDoesNotWaitForAWrite(t *testing.T) {
-	var block atomic.Bool
-	blocked, resume := make(chan struct{}), make(chan struct{})
-	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
-	prepare := o.prepareWaves
-	o.prepareWaves = func(c *Control, w *waves.Options) {
-		prepare(c, w)
-		// A comparison holds the runner's lock, as a write without a quorum does.
-		w.NewComparison = func() func([]evidence.Sample) evidence.Result {
-			return func([]evidence.Sample) evidence.Result {
-				if block.CompareAndSwap(true, false) {
-					close(blocked)
-					<-resume
+	testenv.Bubble(t, func(t *testing.T) {
+		var block atomic.Bool
+		blocked, resume := make(chan struct{}), make(chan struct{})
+		o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
+		prepare := o.prepareWaves
+		o.prepareWaves = func(c *Control, w *waves.Options) {
+			prepare(c, w)
+			// A comparison holds the runner's lock, as a write without a quorum does.
+			w.NewComparison = func() func([]evidence.Sample) evidence.Result {
+				return func([]evidence.Sample) evidence.Result {
+					if block.CompareAndSwap(true, false) {
+						close(blocked)
+						<-resume
+					}
+					return evidence.Result{}
 				}
-				return evidence.Result{}
 			}
 		}
-	}
-	c := start(t, o)
-	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}}
-	join(t, c, nodes...)
-	mustApply(t, c, document(1))
-	begin(t, c, nodes)
-	testenv.Eventually(t, "the status has a reason", func() bool { return c.Waves.Status().GetReason() != "" })
-	block.Store(true)
-	<-blocked
-	defer close(resume)
-	done := make(chan string, 1)
-	go func() { done <- c.Waves.Status().GetReason() }()
-	select {
-	case reason := <-done:
-		if reason == "" {
-			t.Error("the status does not say what the rollout waits for")
+		c := start(t, o)
+		nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}}
+		join(t, c, nodes...)
+		mustApply(t, c, document(1))
+		begin(t, c, nodes)
+		testenv.Eventually(t, "the status has a reason", func() bool { return c.Waves.Status().GetReason() != "" })
+		block.Store(true)
+		<-blocked
+		defer close(resume)
+		done := make(chan string, 1)
+		go func() { done <- c.Waves.Status().GetReason() }()
+		select {
+		case reason := <-done:
+			if reason == "" {
+				t.Error("the status does not say what the rollout waits for")
+			}
+		case <-time.After(patience):
+			t.Fatal("the status waits")
 		}
-	case <-time.After(patience):
-		t.Fatal("the status waits")
-	}
+	})
 }
 
 // After a rollout in waves, an older control node would miss the revision being rolled out and apply a
 // different one.
 func TestOnlyRolloutsInWavesExcludeOlderControls(t *testing.T) {
-	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
-	older := uint32(7) // the last version without waves
-	mustApply(t, c, document(1, 3))
-	if err := c.store.Membership.CheckJoin("c2", older); err != nil {
-		t.Errorf("after an apply to all nodes at once: %v", err)
-	}
-	result, _ := apply(t, c, document(1, 2), inWaves)
-	checkOutcome(t, result, appliedOutcome, 3, "")
-	if err := c.store.Membership.CheckJoin("c2", older); !errors.Is(err, store.ErrTooOld) {
-		t.Errorf("after a rollout in waves: %v", err)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
+		older := uint32(7) // the last version without waves
+		mustApply(t, c, document(1, 3))
+		if err := c.store.Membership.CheckJoin("c2", older); err != nil {
+			t.Errorf("after an apply to all nodes at once: %v", err)
+		}
+		result, _ := apply(t, c, document(1, 2), inWaves)
+		checkOutcome(t, result, appliedOutcome, 3, "")
+		if err := c.store.Membership.CheckJoin("c2", older); !errors.Is(err, store.ErrTooOld) {
+			t.Errorf("after a rollout in waves: %v", err)
+		}
+	})
 }

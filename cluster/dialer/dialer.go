@@ -33,6 +33,9 @@ var errNoResponse = errors.New("dial tcp: no response")
 // ErrSuperseded is the error for an address that lost the race.
 var ErrSuperseded = errors.New("another address responded first")
 
+// Func opens a connection to a host:port address. It is [Dial], except in tests.
+type Func func(ctx context.Context, address string) (net.Conn, error)
+
 // Connection is an open connection to one of several addresses. Pass its Dial method to gRPC as the dialer.
 type Connection struct {
 	// Address is the host:port that responded.

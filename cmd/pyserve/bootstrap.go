@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
@@ -37,7 +38,7 @@ func (o controlOptions) joinAddresses() []string {
 
 // joinFunc returns a function that joins the cluster through one of the --join addresses, excluding this control
 // node's own address. It returns nil if --join is unset or the cluster is discovered with --bootstrap-expect.
-func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
+func (o controlOptions) joinFunc(own string) control.JoinFunc {
 	if o.join == "" || o.bootstrapExpect > 0 {
 		return nil
 	}
@@ -56,7 +57,7 @@ func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.Join
 		}
 		var problems []error
 		for _, address := range others {
-			response, err := joinAt(ctx, address, token, m)
+			response, err := api.Join(ctx, dialer.Dial, address, token, m)
 			if err == nil {
 				return response, nil
 			}
@@ -82,17 +83,6 @@ func isOwnAddress(ctx context.Context, address, own, listen string) bool {
 	return err == nil && !slices.ContainsFunc(resolved, func(ip string) bool {
 		return !slices.ContainsFunc(local, func(a net.Addr) bool { n, ok := a.(*net.IPNet); return ok && n.IP.String() == ip })
 	})
-}
-
-func joinAt(ctx context.Context, address, token string, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
-	if preshared.IsPinned(token) {
-		return api.Join(ctx, address, token, m)
-	}
-	chosen, err := preshared.Parse(preshared.Control, token)
-	if err != nil {
-		return nil, fmt.Errorf("--token-file: %w", err)
-	}
-	return api.JoinPreshared(ctx, address, chosen, m)
 }
 
 // joinToken returns the control token for --join.
@@ -169,7 +159,9 @@ func newDiscovery(o controlOptions, grpcListener, adminListener net.Listener, lo
 	instance := rand.Text()
 	s.find = bootstrap.New(bootstrap.Options{
 		Name: o.name, Instance: instance, Expect: o.bootstrapExpect, JoinOnly: token.Issued, Logger: logger,
-		Peers: func(ctx context.Context) []bootstrap.Peer { return api.Controls(ctx, s.token, s.addresses) },
+		Peers: func(ctx context.Context) []bootstrap.Peer {
+			return api.Controls(ctx, dialer.Dial, s.token, s.addresses)
+		},
 	})
 	server, err := api.NewStartingServer(o.name, instance, *token, s.find.State)
 	if err != nil {
@@ -216,7 +208,7 @@ func (s *discovery) bootstrap() *bootstrap.Bootstrap {
 
 // join joins the cluster through a discovered member.
 func (s *discovery) join(ctx context.Context, member bootstrap.Peer, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
-	return api.Join(ctx, member.Address, s.token.Pinned(member.CAHash), m)
+	return api.Join(ctx, dialer.Dial, member.Address, s.token.Pinned(member.CAHash), m)
 }
 
 // lentListener lends a listener to a temporary server. Close only interrupts Accept, so the port stays open

@@ -22,6 +22,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	endpoints "github.com/pyserve/pyserve/control/discovery"
+	"github.com/pyserve/pyserve/control/store"
 )
 
 type controlOptions struct {
@@ -33,7 +34,7 @@ type controlOptions struct {
 	forceSingle, pprof                                                     bool
 	dnsHook, dashboard                                                     string
 	maxSiteStorage                                                         string
-	forgetAfter                                                            time.Duration
+	forgetAfter, raftTimeout                                               time.Duration
 	sources                                                                sourceOptions
 
 	deriveGossip bool // whether --gossip is unset
@@ -133,6 +134,8 @@ func (o *controlOptions) addServiceFlags(f *pflag.FlagSet) {
 		"disk quota for uploaded sites; sites from the oldest revisions are evicted first")
 	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; "+
 		"called as PROGRAM present|cleanup NAME VALUE or PROGRAM set NAME TYPE TTL VALUE...")
+	f.DurationVar(&o.raftTimeout, "raft-timeout", store.DefaultRaftTimeout,
+		"silence after which control nodes replace their leader; raise it for slow or distant machines")
 	o.sources.addFlags(f)
 }
 
@@ -196,12 +199,22 @@ func runControlOnce(ctx context.Context, o controlOptions, logger *slog.Logger) 
 	return errors.Join(err, p.stop())
 }
 
+// The range of --raft-timeout. A shorter timeout expires during an ordinary disk write. With a longer
+// one, an election can outlast the default timeout of pyservectl.
+const (
+	minRaftTimeout = 100 * time.Millisecond
+	maxRaftTimeout = 10 * time.Second
+)
+
 func (o controlOptions) validate() error {
 	switch {
 	case o.join == "" && o.tokenFile != "":
 		return errors.New("--token-file requires --join")
 	case o.dashboard != dashboardLogin && o.dashboard != dashboardOpen:
 		return fmt.Errorf("--dashboard must be login or open, not %q", o.dashboard)
+	case o.raftTimeout < minRaftTimeout || o.raftTimeout > maxRaftTimeout:
+		return fmt.Errorf("--raft-timeout must be between %s and %s, not %s",
+			minRaftTimeout, maxRaftTimeout, o.raftTimeout)
 	case o.bootstrapExpect < 0:
 		return errors.New("--bootstrap-expect must not be negative")
 	case o.bootstrapExpect > 1 && o.join == "":

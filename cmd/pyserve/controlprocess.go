@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pyserve/pyserve/cluster"
+	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
@@ -75,7 +76,7 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 	if p.discovery != nil {
 		systemd.NotifyReady(logger) // the other control nodes may start after systemd's start timeout
 	}
-	peers := api.NewPeers(func() (*tls.Config, error) { return p.control.PeerTLS() })
+	peers := api.NewPeers(func() (*tls.Config, error) { return p.control.PeerTLS() }, dialer.Dial)
 	p.undo.Add(func(context.Context) error { return peers.Close() })
 	gossip := &controlGossip{}
 	if err := p.openControl(ctx, o, host, peers, gossip, logger); err != nil {
@@ -169,7 +170,7 @@ func (p *controlProcess) openControl(
 		Replication: control.Replication{
 			Address: raftAddress, Peers: peers, Join: o.joinFunc(p.endpoint), JoinToken: o.joinToken, ForceSingle: o.forceSingle,
 			Bootstrap: p.discovery.bootstrap(), JoinMember: p.discovery.join, Endpoints: o.joinAddresses(),
-			Network:    func(server, client *tls.Config) *store.Network { return raftnet.New(o.raft, server, client) },
+			Network: o.raftNetwork, Timeout: o.raftTimeout,
 			OnDiskHang: func(err error) { p.diskHung(err, o.withNode, logger) },
 			OnBroken: func(err error) {
 				select {
@@ -189,6 +190,17 @@ func (p *controlProcess) openControl(
 	p.started.Store(true)
 	p.undo.Add(func(context.Context) error { return p.control.Stop() })
 	return nil
+}
+
+func (o controlOptions) raftNetwork(server, client *tls.Config) *store.Network {
+	listen := func() (net.Listener, error) {
+		l, err := net.Listen("tcp", o.raft)
+		if err != nil {
+			return nil, fmt.Errorf("--raft: cannot listen on %s: %w", o.raft, err)
+		}
+		return l, nil
+	}
+	return raftnet.New(listen, dialer.Dial, server, client)
 }
 
 func (p *controlProcess) readiness() (ok bool, note string) {

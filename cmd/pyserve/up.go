@@ -26,6 +26,7 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/source"
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -214,6 +215,7 @@ func (u *up) startControl(ctx context.Context) (err error) {
 		dashboard: dashboardOpen, localDashboard: true,
 		dataDir: filepath.Join(u.options.dataDir, "control"), name: "control",
 		listen: u.address(7400), admin: u.address(7401), gossip: u.address(7402),
+		raftTimeout: store.DefaultRaftTimeout,
 	}
 	if u.control, err = startControl(ctx, o, u.logger.With("process", "control")); err != nil {
 		return err

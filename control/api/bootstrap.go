@@ -8,7 +8,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"math/big"
 	"net"
 	"slices"
@@ -142,19 +141,19 @@ const roundTimeout = 3 * time.Second
 
 // Controls queries the state of every control node in --join. A name may resolve to several control nodes, as
 // with a headless service.
-func Controls(ctx context.Context, token preshared.Token, addresses []string) []bootstrap.Peer {
+func Controls(ctx context.Context, dial dialer.Func, token preshared.Token, addresses []string) []bootstrap.Peer {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	results := make([][]bootstrap.Peer, len(addresses))
 	var requests sync.WaitGroup
 	for i, address := range addresses {
-		requests.Go(func() { results[i] = controlsAt(ctx, token, address) })
+		requests.Go(func() { results[i] = controlsAt(ctx, dial, token, address) })
 	}
 	requests.Wait()
 	return slices.Concat(results...)
 }
 
-func controlsAt(ctx context.Context, token preshared.Token, address string) []bootstrap.Peer {
+func controlsAt(ctx context.Context, dial dialer.Func, token preshared.Token, address string) []bootstrap.Peer {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return []bootstrap.Peer{{Address: address, Err: err}}
@@ -167,8 +166,9 @@ func controlsAt(ctx context.Context, token preshared.Token, address string) []bo
 	var requests sync.WaitGroup
 	for i, ip := range resolved {
 		requests.Go(func() {
-			dial := net.JoinHostPort(ip.Unmap().String(), port)
-			if out[i] = stateOf(ctx, token, dial); out[i].Err != nil && dial != address {
+			numeric := net.JoinHostPort(ip.Unmap().String(), port)
+			out[i] = stateOf(ctx, dial, token, numeric)
+			if out[i].Err != nil && numeric != address {
 				out[i].Address = address + " (" + ip.Unmap().String() + ")"
 			}
 		})
@@ -194,8 +194,8 @@ func controlsAt(ctx context.Context, token preshared.Token, address string) []bo
 	return families[0]
 }
 
-func stateOf(ctx context.Context, token preshared.Token, address string) bootstrap.Peer {
-	m, err := token.Verify(ctx, address, dialer.Dial)
+func stateOf(ctx context.Context, dial dialer.Func, token preshared.Token, address string) bootstrap.Peer {
+	m, err := token.Verify(ctx, address, dial)
 	if err == nil {
 		return bootstrap.Peer{
 			Address: address, Name: m.GetName(), Instance: string(m.GetInstance()), State: states[m.GetState()],
@@ -210,20 +210,4 @@ func stateOf(ctx context.Context, token preshared.Token, address string) bootstr
 		err = network.Err // omit the redundant address
 	}
 	return bootstrap.Peer{Address: address, Err: err}
-}
-
-// JoinPreshared is like [Join] but uses a pre-shared token.
-func JoinPreshared(
-	ctx context.Context, address string, token preshared.Token, m *fleetv1.JoinRequest,
-) (*fleetv1.JoinResponse, error) {
-	proving, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
-	proved, err := token.Verify(proving, address, dialer.Dial)
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("--join: control node at %s: %w", address, err)
-	case len(proved.GetAuthority()) == 0:
-		return nil, fmt.Errorf("--join: control node at %s has no cluster yet", address)
-	}
-	return Join(ctx, address, token.Pinned(proved.GetAuthority()), m)
 }

@@ -3,7 +3,9 @@ package api
 import (
 	"context"
 	"errors"
+	"slices"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -124,4 +126,18 @@ func statusError(err error) error {
 		}
 	}
 	return status.Error(code, err.Error())
+}
+
+// errorWithReason returns a status error that callers can recognize with hasReason.
+func errorWithReason(code codes.Code, message, reason string) error {
+	detail := &errdetails.ErrorInfo{Reason: reason}
+	s, _ := status.New(code, message).WithDetails(detail) // fails only for the code OK
+	return s.Err()
+}
+
+func hasReason(err error, reason string) bool {
+	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
+		info, ok := detail.(*errdetails.ErrorInfo)
+		return ok && info.GetReason() == reason
+	})
 }

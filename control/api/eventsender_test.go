@@ -101,28 +101,30 @@ func TestEventQueueIsBoundedAndKeepsTheResult(t *testing.T) {
 }
 
 func TestStalledCallerDoesNotBlockOtherApplies(t *testing.T) {
-	s := newSite(t)
-	client := operatorv1.NewOperatorClient(s.operator(t))
-	var large strings.Builder
-	large.WriteString("server:\n  reverse_proxy:\n")
-	for i := range 3000 { // far more changes than fit in the receive window
-		fmt.Fprintf(&large, "    - {path: /%s-%d, host: 127.0.0.1, port: 3000}\n", strings.Repeat("x", 100), i)
-	}
-	slow, err := client.Apply(deadline(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range document(part("", large.String())) {
-		if err := slow.Send(m); err != nil {
+	testenv.Bubble(t, func(t *testing.T) {
+		s := newSite(t)
+		client := operatorv1.NewOperatorClient(s.operator(t))
+		var large strings.Builder
+		large.WriteString("server:\n  reverse_proxy:\n")
+		for i := range 3000 { // far more changes than fit in the receive window
+			fmt.Fprintf(&large, "    - {path: /%s-%d, host: 127.0.0.1, port: 3000}\n", strings.Repeat("x", 100), i)
+		}
+		slow, err := client.Apply(deadline(t))
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	if err := slow.CloseSend(); err != nil {
-		t.Fatal(err)
-	}
-	testenv.Eventually(t, "the apply without a reader is stored", func() bool { return s.control.Status.Nodes().GetRevision() == 1 })
-	events, err := apply(t, operatorv1.NewOperatorClient(s.operator(t)), document(part("", sample))...)
-	if err != nil || events[len(events)-1].GetResult().GetRevision() != 2 {
-		t.Fatalf("another one: %v", err)
-	}
+		for _, m := range document(part("", large.String())) {
+			if err := slow.Send(m); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := slow.CloseSend(); err != nil {
+			t.Fatal(err)
+		}
+		testenv.Eventually(t, "the apply without a reader is stored", func() bool { return s.control.Status.Nodes().GetRevision() == 1 })
+		events, err := apply(t, operatorv1.NewOperatorClient(s.operator(t)), document(part("", sample))...)
+		if err != nil || events[len(events)-1].GetResult().GetRevision() != 2 {
+			t.Fatalf("another one: %v", err)
+		}
+	})
 }

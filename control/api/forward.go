@@ -7,11 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
@@ -33,9 +31,6 @@ const (
 )
 
 const (
-	// electionTimeout is the maximum time a leaderOnly call waits for a leader. It is long enough for an
-	// election to complete.
-	electionTimeout = 5 * time.Second
 	// leaderIfAnyTimeout is the maximum time a leaderIfAny call waits for a leader before it is served
 	// locally.
 	leaderIfAnyTimeout = time.Second
@@ -44,8 +39,11 @@ const (
 	leaderPollInterval = 50 * time.Millisecond
 )
 
-// steppedDownReason marks the refusal of a forwarded call that has had no effect.
-const steppedDownReason = "LEADER_STEPPED_DOWN"
+// Reasons in the details of an error. In both cases, the call has had no effect.
+const (
+	steppedDownReason = "LEADER_STEPPED_DOWN" // a forwarded call reached a former leader
+	noLeaderReason    = "NO_LEADER"
+)
 
 // errNoLeader is returned for mutating calls while there is no leader.
 var errNoLeader = errors.New("no leader: too few control nodes are reachable; " +
@@ -121,9 +119,7 @@ func (i interceptor) forwardTo(
 			if err := i.control.Leadership.DiskError(); err != nil {
 				reason += ": " + err.Error()
 			}
-			refusal, _ := status.New(codes.Unavailable, reason).
-				WithDetails(&errdetails.ErrorInfo{Reason: steppedDownReason}) // fails only for the code OK
-			return nil, nil, refusal.Err()
+			return nil, nil, errorWithReason(codes.Unavailable, reason, steppedDownReason)
 		}
 		return nil, nil, nil
 	}
@@ -134,7 +130,7 @@ func (i interceptor) forwardTo(
 // call must be served locally, because this control node became the leader or the call can proceed without a
 // leader.
 func (i interceptor) awaitLeader(ctx context.Context, by server) (conn *grpc.ClientConn, release func(), err error) {
-	timeout := electionTimeout
+	timeout := i.control.Leadership.ElectionWait()
 	var diskError error
 	if !i.control.Leadership.Replicated() { // no other control node can become the leader
 		diskError = i.control.Leadership.DiskError()
@@ -175,7 +171,7 @@ func (i interceptor) awaitLeader(ctx context.Context, by server) (conn *grpc.Cli
 		case diskError != nil:
 			return nil, nil, status.Error(codes.FailedPrecondition, "nothing was changed: "+diskError.Error())
 		default:
-			return nil, nil, status.Error(codes.FailedPrecondition, errNoLeader.Error())
+			return nil, nil, errorWithReason(codes.FailedPrecondition, errNoLeader.Error(), noLeaderReason)
 		}
 	}
 }
@@ -202,13 +198,6 @@ func (i interceptor) awaitConnected(ctx context.Context, conn *grpc.ClientConn, 
 // notDelivered reports whether a forwarded call failed to reach the leader and may be served locally.
 func notDelivered(err error) bool { return status.Code(err) == codes.Unavailable }
 
-func steppedDown(err error) bool {
-	return slices.ContainsFunc(status.Convert(err).Details(), func(detail any) bool {
-		info, ok := detail.(*errdetails.ErrorInfo)
-		return ok && info.GetReason() == steppedDownReason
-	})
-}
-
 // forwardCall forwards a unary call; here reports whether it must be served locally instead. A follower learns late that
 // its leader has stepped down, so a call that was refused for this reason is repeated during an election.
 func (i interceptor) forwardCall(ctx context.Context, method string, request any) (response any, here bool, err error) {
@@ -219,7 +208,7 @@ func (i interceptor) forwardCall(ctx context.Context, method string, request any
 		}
 		response, err = i.forwardUnary(ctx, conn, method, request)
 		release()
-		if !steppedDown(err) || time.Since(began) > electionTimeout {
+		if !hasReason(err, steppedDownReason) || time.Since(began) > i.control.Leadership.ElectionWait() {
 			return response, notDelivered(err) && rpcs[method].server != leaderOnly, err
 		}
 		select {

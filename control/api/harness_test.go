@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -25,6 +26,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/cluster/testenv/memnet"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/replication/raftnet"
@@ -38,12 +41,55 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // patience is the timeout for every call.
 const patience = time.Minute
 
-// site is a control node with its server on a loopback port.
+// networks maps a running test to its *testNetwork.
+var networks sync.Map
+
+// testNetwork connects the control nodes of a test. Each start gets a new host.
+type testNetwork struct {
+	*memnet.Network
+	hosts atomic.Int32
+}
+
+func networkOf(t *testing.T) *testNetwork {
+	n, loaded := networks.LoadOrStore(t, &testNetwork{Network: memnet.New()})
+	if !loaded {
+		t.Cleanup(func() { networks.Delete(t) })
+	}
+	return n.(*testNetwork)
+}
+
+func (n *testNetwork) newHost() string {
+	i := n.hosts.Add(1)
+	return fmt.Sprintf("10.0.%d.%d", i/256, i%256)
+}
+
+// clientHost is the host of operators and nodes.
+const clientHost = "10.1.0.1"
+
+// dial connects a client.
+func (n *testNetwork) dial(ctx context.Context, address string) (net.Conn, error) {
+	return n.Dialer(clientHost)(ctx, address)
+}
+
+// dialTLS connects a client and completes the handshake.
+func (n *testNetwork) dialTLS(t *testing.T, address string, config *tls.Config) (*tls.Conn, error) {
+	plain, err := n.dial(t.Context(), address)
+	if err != nil {
+		return nil, err
+	}
+	t.Cleanup(func() { plain.Close() })
+	conn := tls.Client(plain, config)
+	return conn, conn.HandshakeContext(t.Context())
+}
+
+// site is a control node with its server.
 type site struct {
 	control *control.Control
 	server  *grpc.Server
 	tls     *tls.Config
+	network *testNetwork
 	dir     string
+	host    string
 	address string
 	done    chan struct{}
 	now     func() time.Time
@@ -57,32 +103,53 @@ func newSite(t *testing.T) *site {
 // newSiteAt is like newSite but sets the clock of the control node and its callers.
 func newSiteAt(t *testing.T, now func() time.Time) *site {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	s := unstartedSite(t, t.TempDir(), networkOf(t).newHost())
+	s.now = now
+	if err := s.start(t, s.options("c1"), nil); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.close(t) })
+	return s
+}
+
+func unstartedSite(t *testing.T, dir, host string) *site {
+	return &site{
+		network: networkOf(t), dir: dir, host: host, address: host + ":7400",
+		done: make(chan struct{}), now: time.Now,
+	}
+}
+
+func (s *site) options(name string) control.Options {
+	return control.Options{
+		DataDir: s.dir, Name: name, Endpoint: s.address, Version: "test",
+		Logger: slog.New(slog.DiscardHandler), Now: s.now,
+	}
+}
+
+// start starts the control node and its server in the order of pyserve control.
+func (s *site) start(t *testing.T, o control.Options, peers *Peers) error {
+	l, err := s.network.Listen(s.address)
 	if err != nil {
-		t.Fatal(err)
+		return err
 	}
-	s := &site{dir: t.TempDir(), address: l.Addr().String(), done: make(chan struct{}), now: now}
-	logger := slog.New(slog.DiscardHandler)
-	if s.control, err = control.New(control.Options{
-		DataDir: s.dir, Name: "c1", Endpoint: s.address, Version: "test", Logger: logger, Now: now,
-	}); err != nil {
-		t.Fatal(err)
+	if s.control, err = control.New(o); err == nil {
+		err = s.control.Start(t.Context())
 	}
-	if err := s.control.Start(t.Context()); err != nil {
-		t.Fatal(err)
+	if err != nil {
+		return errors.Join(err, l.Close())
 	}
 	if s.tls, err = s.control.ServerTLS(); err != nil {
-		t.Fatal(err)
+		return err
 	}
-	s.server = NewServer(s.control, s.tls, nil, logger)
+
+	s.server = NewServer(s.control, s.tls, peers, o.Logger)
 	go func() {
 		defer close(s.done)
 		if err := s.server.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 			t.Error(err)
 		}
 	}()
-	t.Cleanup(func() { s.close(t) })
-	return s
+	return nil
 }
 
 func (s *site) close(t *testing.T) {
@@ -94,9 +161,10 @@ func (s *site) close(t *testing.T) {
 	}
 }
 
-func dial(t *testing.T, address string, with credentials.TransportCredentials) *grpc.ClientConn {
+func (s *site) dial(t *testing.T, with credentials.TransportCredentials) *grpc.ClientConn {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(with))
+	conn, err := grpc.NewClient("passthrough:///"+s.address,
+		grpc.WithTransportCredentials(with), grpc.WithContextDialer(s.network.dial))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,12 +191,12 @@ func (s *site) as(t *testing.T, certificates ...tls.Certificate) *grpc.ClientCon
 	t.Helper()
 	config := s.admin(t)
 	config.Certificates = certificates
-	return dial(t, s.address, credentials.NewTLS(config))
+	return s.dial(t, credentials.NewTLS(config))
 }
 
 func (s *site) operator(t *testing.T) *grpc.ClientConn {
 	t.Helper()
-	return dial(t, s.address, credentials.NewTLS(s.admin(t)))
+	return s.dial(t, credentials.NewTLS(s.admin(t)))
 }
 
 // user connects with a new certificate for the role, issued over the wire.
@@ -153,7 +221,7 @@ func (s *site) user(t *testing.T, role identity.Role) *grpc.ClientConn {
 		t.Fatal(err)
 	}
 	config.Time = s.now
-	return dial(t, s.address, credentials.NewTLS(config))
+	return s.dial(t, credentials.NewTLS(config))
 }
 
 // node enrolls a node over gRPC and connects as that node.
@@ -204,86 +272,49 @@ type member struct {
 	*site
 	name  string
 	peers *Peers
-	raft  net.Listener
+	raft  string // address
 	stop  func()
-
-	// unopened makes the next attempt to listen for raft peers fail.
-	unopened atomic.Bool
-	// While cut is set, the member cannot dial its raft peers.
-	cut atomic.Bool
-
-	mu      sync.Mutex
-	dialled []net.Conn // connections to raft peers
 }
 
 // newMember starts a control node that joins another, or creates a cluster if joins is nil.
 func newMember(t *testing.T, name string, joins *member, adjust ...func(*control.Options)) *member {
 	t.Helper()
-	m, err := startMemberIn(t, t.TempDir(), name, joins, "", slices.Concat(adjust, []func(*control.Options){repeatJoin})...)
+	m, err := startMemberIn(t, t.TempDir(), name, joins, "", adjust...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return m
 }
 
-// repeatJoin repeats a failed join, as a service manager would. On a busy machine, the leader can lose its lease during one.
-func repeatJoin(o *control.Options) {
-	join := o.Replication.Join
-	if join == nil {
-		return
-	}
-	o.Replication.Join = func(ctx context.Context, r *fleetv1.JoinRequest) (response *fleetv1.JoinResponse, err error) {
-		for range 5 {
-			if response, err = join(ctx, r); err == nil {
-				break
-			}
-		}
-		return response, err
-	}
-}
-
 // startMember is like newMember but uses the given token, or a valid one if token is empty.
-func startMember(t *testing.T, name string, joins *member, token string) (_ *member, err error) {
+func startMember(t *testing.T, name string, joins *member, token string) (*member, error) {
 	t.Helper()
 	return startMemberIn(t, t.TempDir(), name, joins, token)
 }
 
 // startMemberIn starts a member with new addresses in a data directory.
-func startMemberIn(t *testing.T, dir, name string, joins *member, token string, adjust ...func(*control.Options)) (_ *member, err error) {
+func startMemberIn(
+	t *testing.T, dir, name string, joins *member, token string, adjust ...func(*control.Options),
+) (*member, error) {
 	t.Helper()
-	l, raft := loopback(t), loopback(t)
-	logger := slog.New(slog.DiscardHandler)
-	m := &member{
-		site: &site{dir: dir, address: l.Addr().String(), done: make(chan struct{}), now: time.Now}, name: name, raft: raft,
-	}
-	m.peers = NewPeers(func() (*tls.Config, error) { return m.control.PeerTLS() })
-	o := control.Options{
-		DataDir: m.dir, Name: name, Endpoint: m.address, Version: "test", Logger: logger,
-		Replication: control.Replication{
-			Address: raft.Addr().String(), Peers: m.peers,
-			Network: func(server, client *tls.Config) *store.Network {
-				n := raftnet.New("", server, client)
-				n.Listen = func() (net.Listener, error) {
-					if m.unopened.CompareAndSwap(true, false) {
-						return nil, errors.New("the address is taken")
-					}
-					return raftnet.NewListener(raft, server), nil
-				}
-				dial := n.Dial
-				n.Dial = func(address string, timeout time.Duration) (net.Conn, error) {
-					if m.cut.Load() {
-						return nil, errors.New("no route to host")
-					}
-					conn, err := dial(address, timeout)
-					if err == nil {
-						m.mu.Lock()
-						defer m.mu.Unlock()
-						m.dialled = append(m.dialled, conn)
-					}
-					return conn, err
-				}
-				return n
-			},
+	return startMemberAt(t, networkOf(t).newHost(), dir, name, joins, token, adjust...)
+}
+
+// startMemberAt is like startMemberIn but sets the host.
+func startMemberAt(
+	t *testing.T, host, dir, name string, joins *member, token string, adjust ...func(*control.Options),
+) (*member, error) {
+	t.Helper()
+	m := &member{site: unstartedSite(t, dir, host), name: name, raft: host + ":7403"}
+	dial := m.network.Dialer(host)
+	listen := func() (net.Listener, error) { return m.network.Listen(m.raft) }
+	m.peers = NewPeers(func() (*tls.Config, error) { return m.control.PeerTLS() }, dial)
+
+	o := m.options(name)
+	o.Replication = control.Replication{
+		Address: m.raft, Peers: m.peers,
+		Network: func(server, client *tls.Config) *store.Network {
+			return raftnet.New(listen, dial, server, client)
 		},
 	}
 	if joins != nil {
@@ -292,48 +323,22 @@ func startMemberIn(t *testing.T, dir, name string, joins *member, token string, 
 		}
 		o.Replication.JoinToken = func() (string, error) { return token, nil }
 		o.Replication.Join = func(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
-			return Join(ctx, joins.address, token, r)
+			return Join(ctx, dial, joins.address, token, r)
 		}
 	}
 	for _, change := range adjust {
 		change(&o)
 	}
-	if m.control, err = control.New(o); err != nil {
-		return nil, err
+
+	if err := m.start(t, o, m.peers); err != nil {
+		return nil, errors.Join(err, m.peers.Close())
 	}
-	if err := m.control.Start(t.Context()); err != nil {
-		return nil, errors.Join(err, l.Close(), raft.Close(), m.peers.Close())
-	}
-	if m.tls, err = m.control.ServerTLS(); err != nil {
-		return nil, err
-	}
-	m.server = NewServer(m.control, m.tls, m.peers, logger)
-	go func() {
-		defer close(m.done)
-		if err := m.server.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
-			t.Error(err)
-		}
-	}()
-	stopped := false
-	m.stop = func() {
-		if !stopped {
-			stopped = true
-			m.close(t)
-			m.peers.Close()
-			raft.Close()
-		}
-	}
+	m.stop = sync.OnceFunc(func() {
+		m.close(t)
+		m.peers.Close()
+	})
 	t.Cleanup(m.stop)
 	return m, nil
-}
-
-func loopback(t *testing.T) net.Listener {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return l
 }
 
 func (m *member) token(t *testing.T, file string) string {
@@ -350,11 +355,24 @@ func (m *member) operators(t *testing.T) operatorv1.OperatorClient {
 	return operatorv1.NewOperatorClient(m.site.operator(t))
 }
 
-// newCluster starts three control nodes. The first is the leader.
+// newCluster starts three control nodes. In virtual time, the first stays the leader.
 func newCluster(t *testing.T, adjust ...func(*control.Options)) (c1, c2, c3 *member) {
 	t.Helper()
 	c1 = newMember(t, "c1", nil, adjust...)
 	c2 = newMember(t, "c2", c1, adjust...)
 	c3 = newMember(t, "c3", c2, adjust...) // through a follower
 	return c1, c2, c3
+}
+
+// awaitLeader waits until one of the members is the leader, and returns it.
+func awaitLeader(t *testing.T, members ...*member) (leader *member) {
+	t.Helper()
+	testenv.Eventually(t, "there is a leader", func() bool {
+		i := slices.IndexFunc(members, func(m *member) bool { return m.control.Leadership.IsLeader() })
+		if i >= 0 {
+			leader = members[i]
+		}
+		return i >= 0
+	})
+	return leader
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
@@ -20,163 +20,175 @@ import (
 )
 
 func TestRefusedJoinReturnsTheReason(t *testing.T) {
-	c1 := newMember(t, "c1", nil)
-	other := newMember(t, "c9", nil)
-	newMember(t, "c2", c1)
-	for text, try := range map[string]struct{ name, token string }{
-		"nodes require a join token":               {"c4", c1.token(t, control.JoinTokenFile)},
-		"belongs to another cluster":               {"c4", other.token(t, control.ControlTokenFile)},
-		"a control node with that name is running": {"c2", ""},
-	} {
-		if _, err := startMember(t, try.name, c1, try.token); err == nil || !strings.Contains(err.Error(), text) {
-			t.Errorf("as %s: %v, want %q", try.name, err, text)
+	testenv.Bubble(t, func(t *testing.T) {
+		c1 := newMember(t, "c1", nil)
+		other := newMember(t, "c9", nil)
+		newMember(t, "c2", c1)
+		for text, try := range map[string]struct{ name, token string }{
+			"nodes require a join token":               {"c4", c1.token(t, control.JoinTokenFile)},
+			"belongs to another cluster":               {"c4", other.token(t, control.ControlTokenFile)},
+			"a control node with that name is running": {"c2", ""},
+		} {
+			if _, err := startMember(t, try.name, c1, try.token); err == nil || !strings.Contains(err.Error(), text) {
+				t.Errorf("as %s: %v, want %q", try.name, err, text)
+			}
 		}
-	}
-	if n := len(c1.control.Status.Controls()); n != 2 {
-		t.Errorf("there are %d controls", n)
-	}
+		if n := len(c1.control.Status.Controls()); n != 2 {
+			t.Errorf("there are %d controls", n)
+		}
+	})
 }
 
 func TestFailedJoinIsRetriedWithSingleUseToken(t *testing.T) {
-	c1 := newMember(t, "c1", nil)
-	made, err := operatorv1.NewAccessClient(c1.operator(t)).CreateToken(deadline(t), &operatorv1.CreateTokenRequest{
-		Kind: operatorv1.TokenKind_TOKEN_KIND_CONTROL, Uses: 1,
+	testenv.Bubble(t, func(t *testing.T) {
+		c1 := newMember(t, "c1", nil)
+		made, err := operatorv1.NewAccessClient(c1.operator(t)).CreateToken(deadline(t), &operatorv1.CreateTokenRequest{
+			Kind: operatorv1.TokenKind_TOKEN_KIND_CONTROL, Uses: 1,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		taken, err := c1.network.Listen(c1.raft)
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir := t.TempDir()
+		if _, err := startMemberIn(t, dir, "c2", c1, made.GetToken()); err == nil || !strings.Contains(err.Error(), "address already in use") {
+			t.Fatalf("got %v", err)
+		}
+		taken.Close()
+		if _, err := startMember(t, "c3", c1, made.GetToken()); err == nil || !strings.Contains(err.Error(), "no uses left") {
+			t.Errorf("another one by the same token: %v", err)
+		}
+		if _, err := startMemberIn(t, dir, "c2", c1, made.GetToken()); err != nil {
+			t.Errorf("the same one again: %v", err)
+		}
+		if n := len(c1.control.Status.Controls()); n != 2 {
+			t.Errorf("there are %d controls", n)
+		}
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	c1.unopened.Store(true)
-	dir := t.TempDir()
-	if _, err := startMemberIn(t, dir, "c2", c1, made.GetToken()); err == nil || !strings.Contains(err.Error(), "the address is taken") {
-		t.Fatalf("got %v", err)
-	}
-	if _, err := startMember(t, "c3", c1, made.GetToken()); err == nil || !strings.Contains(err.Error(), "no uses left") {
-		t.Errorf("another one by the same token: %v", err)
-	}
-	if _, err := startMemberIn(t, dir, "c2", c1, made.GetToken()); err != nil {
-		t.Errorf("the same one again: %v", err)
-	}
-	if n := len(c1.control.Status.Controls()); n != 2 {
-		t.Errorf("there are %d controls", n)
-	}
 }
 
 func TestRemovingOneOfTwoControlsWarnsOfQuorumLoss(t *testing.T) {
 	t.Parallel()
-	c1 := newMember(t, "c1", nil)
-	newMember(t, "c2", c1)
-	_, err := c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c1"})
-	checkCode(t, err, codes.AlreadyExists, "is running: stop it first; the other control node then lacks a majority")
+	testenv.Bubble(t, func(t *testing.T) {
+		c1 := newMember(t, "c1", nil)
+		newMember(t, "c2", c1)
+		_, err := c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c1"})
+		checkCode(t, err, codes.AlreadyExists, "is running: stop it first; the other control node then lacks a majority")
+	})
 }
 
 func TestStoppedControlIsRemoved(t *testing.T) {
 	t.Parallel()
-	c1, c2, c3 := newCluster(t)
-	_, err := c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
-	checkCode(t, err, codes.AlreadyExists, "stop it first")
-	c3.stop()
-	testenv.Eventually(t, "c3 is removed", func() bool {
-		_, err := c2.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
-		return err == nil
+	testenv.Bubble(t, func(t *testing.T) {
+		c1, c2, c3 := newCluster(t)
+		_, err := c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
+		checkCode(t, err, codes.AlreadyExists, "stop it first")
+		c3.stop()
+		testenv.Eventually(t, "c3 is removed", func() bool {
+			_, err := c2.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
+			return err == nil
+		})
+		_, err = c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
+		checkCode(t, err, codes.NotFound, "control node not found")
+		removed := identity.Peer{Role: identity.RoleControl, Name: "c3"}
+		if err := c1.control.Membership.Check(removed); !errors.Is(err, replication.ErrRemoved) {
+			t.Errorf("the leader returns %v", err)
+		}
+		testenv.Eventually(t, "the follower refuses it, and leaves the reason to the leader", func() bool {
+			return errors.Is(c2.control.Membership.Check(removed), replication.ErrNotLeader)
+		})
+		if n := len(c1.control.Status.Controls()); n != 2 {
+			t.Errorf("there are %d controls", n)
+		}
 	})
-	_, err = c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
-	checkCode(t, err, codes.NotFound, "control node not found")
-	removed := identity.Peer{Role: identity.RoleControl, Name: "c3"}
-	if err := c1.control.Membership.Check(removed); !errors.Is(err, replication.ErrRemoved) {
-		t.Errorf("the leader returns %v", err)
-	}
-	testenv.Eventually(t, "the follower refuses it, and leaves the reason to the leader", func() bool {
-		return errors.Is(c2.control.Membership.Check(removed), replication.ErrNotLeader)
-	})
-	if n := len(c1.control.Status.Controls()); n != 2 {
-		t.Errorf("there are %d controls", n)
-	}
 }
 
 func TestRemovedControlFailsToStart(t *testing.T) {
 	t.Parallel()
-	c1, c2, c3 := newCluster(t)
-	c3.stop()
-	// On a busy machine, the leader can change, even during a removal that then takes effect.
-	testenv.Poll(t, time.Minute, 10*time.Millisecond, "c3 is removed", func() (problem string) {
-		for _, m := range []*member{c1, c2} {
-			_, err := m.control.Membership.Remove(deadline(t), "c3")
-			if err == nil || errors.Is(err, replication.ErrControlNotFound) {
-				return ""
-			}
-			problem += m.name + ": " + err.Error() + "\n"
+	testenv.Bubble(t, func(t *testing.T) {
+		c1, _, c3 := newCluster(t)
+		c3.stop()
+		synctest.Wait() // the leader sees the connections close
+		if _, err := c1.control.Membership.Remove(deadline(t), "c3"); err != nil {
+			t.Fatal(err)
 		}
-		return problem
-	})
-	testenv.Eventually(t, "its start ends with that", func() bool {
-		again, err := startMemberIn(t, c3.dir, "c3", nil, "")
-		if err == nil { // it did not reach the other control nodes in time
-			again.stop()
+
+		_, err := startMemberIn(t, c3.dir, "c3", nil, "")
+		if !errors.Is(err, replication.ErrRemoved) {
+			t.Fatalf("error = %v, want %v", err, replication.ErrRemoved)
 		}
-		return errors.Is(err, replication.ErrRemoved) && strings.Contains(err.Error(), "--join")
+		if !strings.Contains(err.Error(), "--join") {
+			t.Errorf("error = %v, want advice with --join", err)
+		}
 	})
 }
 
 func TestTwoControlsJoinConcurrently(t *testing.T) {
-	c1 := newMember(t, "c1", nil)
-	names := []string{"c2", "c3"}
-	failed := make(chan error, len(names))
-	for _, name := range names {
-		go func() {
-			_, err := startMember(t, name, c1, "")
-			failed <- err
-		}()
-	}
-	for range names {
-		if err := <-failed; err != nil {
-			t.Error(err)
+	testenv.Bubble(t, func(t *testing.T) {
+		c1 := newMember(t, "c1", nil)
+		names := []string{"c2", "c3"}
+		failed := make(chan error, len(names))
+		for _, name := range names {
+			go func() {
+				_, err := startMember(t, name, c1, "")
+				failed <- err
+			}()
 		}
-	}
-	if n := len(c1.control.Status.Controls()); n != 3 {
-		t.Errorf("there are %d controls", n)
-	}
+		for range names {
+			if err := <-failed; err != nil {
+				t.Error(err)
+			}
+		}
+		if n := len(c1.control.Status.Controls()); n != 3 {
+			t.Errorf("there are %d controls", n)
+		}
+	})
 }
 
 func TestCertificateOfARemovedControlIsRefused(t *testing.T) {
 	t.Parallel()
-	c1, c2, c3 := newCluster(t)
-	config, err := c3.control.PeerTLS() // its copy of the CA key can always issue this certificate
-	if err != nil {
-		t.Fatal(err)
-	}
-	peer, copied := dial(t, c1.address, credentials.NewTLS(config)), dial(t, c1.address, credentials.NewTLS(c3.admin(t)))
-	token := c3.token(t, control.ControlTokenFile)
-	read := func() error {
-		stream, err := replicav1.NewReplicaClient(peer).ListVerdicts(deadline(t), &replicav1.ListVerdictsRequest{})
+	testenv.Bubble(t, func(t *testing.T) {
+		c1, c2, c3 := newCluster(t)
+		config, err := c3.control.PeerTLS() // its copy of the CA key can always issue this certificate
 		if err != nil {
+			t.Fatal(err)
+		}
+		peer, copied := c1.dial(t, credentials.NewTLS(config)), c1.dial(t, credentials.NewTLS(c3.admin(t)))
+		token := c3.token(t, control.ControlTokenFile)
+		read := func() error {
+			stream, err := replicav1.NewReplicaClient(peer).ListVerdicts(deadline(t), &replicav1.ListVerdictsRequest{})
+			if err != nil {
+				return err
+			}
+			if _, err = stream.Recv(); errors.Is(err, io.EOF) {
+				return nil
+			}
 			return err
 		}
-		if _, err = stream.Recv(); errors.Is(err, io.EOF) {
-			return nil
+		if err := read(); err != nil {
+			t.Fatal(err)
 		}
-		return err
-	}
-	if err := read(); err != nil {
-		t.Fatal(err)
-	}
-	c3.stop()
-	testenv.Eventually(t, "c3 is removed", func() bool {
-		m, err := operatorv1.NewOperatorClient(copied).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
-		return err == nil && slices.Contains(m.GetTokens(), identity.TokenID(token))
+		c3.stop()
+		testenv.Eventually(t, "c3 is removed", func() bool {
+			m, err := operatorv1.NewOperatorClient(copied).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
+			return err == nil && slices.Contains(m.GetTokens(), identity.TokenID(token))
+		})
+		checkCode(t, read(), codes.FailedPrecondition, "was removed from the cluster")
+		// Operators and machines may use copies of the credentials in its data directory.
+		if err := listControls(t, copied); err != nil {
+			t.Errorf("with a copy of its admin context: %v", err)
+		}
+		again, err := startMember(t, "c3", c2, token)
+		if err != nil {
+			t.Fatalf("a new control of that name, with a copy of its token: %v", err)
+		}
+		if err := read(); err != nil {
+			t.Errorf("the new control has no access: %v", err)
+		}
+		if err := listControls(t, again.site.operator(t)); err != nil {
+			t.Error(err)
+		}
 	})
-	checkCode(t, read(), codes.FailedPrecondition, "was removed from the cluster")
-	// Operators and machines may use copies of the credentials in its data directory.
-	if err := listControls(t, copied); err != nil {
-		t.Errorf("with a copy of its admin context: %v", err)
-	}
-	again, err := startMember(t, "c3", c2, token)
-	if err != nil {
-		t.Fatalf("a new control of that name, with a copy of its token: %v", err)
-	}
-	if err := read(); err != nil {
-		t.Errorf("the new control has no access: %v", err)
-	}
-	if err := listControls(t, again.site.operator(t)); err != nil {
-		t.Error(err)
-	}
 }

@@ -20,11 +20,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
-	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
@@ -39,7 +37,8 @@ const maxForwarded = 3 << 20
 // Peers manages lazily opened connections to the other control nodes: one per peer for internal calls, plus a
 // pool for forwarded calls. It implements [control.Peers].
 type Peers struct {
-	tls func() (*tls.Config, error)
+	tls  func() (*tls.Config, error)
+	dial dialer.Func
 
 	mu     sync.Mutex // guards the fields below
 	closed bool
@@ -51,8 +50,11 @@ type Peers struct {
 
 // NewPeers returns an empty Peers. tls is called for each new connection, but not before
 // [control.Control.Start].
-func NewPeers(tls func() (*tls.Config, error)) *Peers {
-	return &Peers{tls: tls, conns: map[string]*grpc.ClientConn{}, shared: map[string][]*sharedConn{}}
+func NewPeers(tls func() (*tls.Config, error), dial dialer.Func) *Peers {
+	return &Peers{
+		tls: tls, dial: dial,
+		conns: map[string]*grpc.ClientConn{}, shared: map[string][]*sharedConn{},
+	}
 }
 
 // Close closes all connections and prevents new ones.
@@ -113,7 +115,7 @@ func (p *Peers) conn(endpoint string) (*grpc.ClientConn, error) {
 	if conn := p.conns[endpoint]; conn != nil {
 		return conn, nil
 	}
-	conn, err := p.dial(endpoint)
+	conn, err := p.newClient(endpoint)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +123,7 @@ func (p *Peers) conn(endpoint string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-func (p *Peers) dial(endpoint string) (*grpc.ClientConn, error) {
+func (p *Peers) newClient(endpoint string) (*grpc.ClientConn, error) {
 	config, err := p.tls()
 	if err != nil {
 		return nil, err
@@ -140,7 +142,7 @@ func (p *Peers) dial(endpoint string) (*grpc.ClientConn, error) {
 			MinConnectTimeout: 5 * time.Second,
 		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxPeerMessage), grpc.MaxCallSendMsgSize(maxPeerMessage)),
-		grpc.WithContextDialer(dialer.Dial), grpc.WithNoProxy(),
+		grpc.WithContextDialer(p.dial), grpc.WithNoProxy(),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("invalid control node address %q: %w", endpoint, err)
@@ -226,49 +228,6 @@ func (p *Peers) Verdicts(ctx context.Context, endpoint string) ([]*replicav1.Nod
 	}
 }
 
-// joinTimeout is the timeout for a join request. It allows time for a standalone control node to start
-// replication.
-const joinTimeout = 30 * time.Second
-
-// Join sets m's token and sends the join request to the control node at address. It verifies that control
-// node against the CA hash in the token.
-func Join(ctx context.Context, address, token string, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
-	config, err := identity.JoinTLS(token)
-	if err != nil {
-		return nil, fmt.Errorf("--token-file: %w", err)
-	}
-	verify, wrong := config.VerifyConnection, make(chan error, 1)
-	config.VerifyConnection = func(state tls.ConnectionState) error {
-		err := verify(state)
-		if err != nil {
-			select {
-			case wrong <- err:
-			default:
-			}
-		}
-		return err
-	}
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
-		grpc.WithContextDialer(dialer.Dial), grpc.WithNoProxy())
-	if err != nil {
-		return nil, fmt.Errorf("--join: invalid address %q: %w", address, err)
-	}
-	defer conn.Close()
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
-	m.Token = token
-	response, err := fleetv1.NewEnrollmentClient(conn).Join(ctx, m)
-	if err == nil {
-		return response, nil
-	}
-	select {
-	case err := <-wrong:
-		return nil, fmt.Errorf("--join: control node at %s does not belong to the token's cluster: %w", address, err)
-	default:
-		return nil, fmt.Errorf("--join: control node at %s: %s", address, status.Convert(err).Message())
-	}
-}
-
 // maxSharedCalls is the maximum number of concurrent forwarded calls per connection. A control node accepts 64
 // streams per connection; further calls are queued and could wait indefinitely behind long-running watch calls.
 const maxSharedCalls = 32
@@ -289,7 +248,7 @@ func (p *Peers) lease(endpoint string) (conn *grpc.ClientConn, release func(), e
 	conns := p.shared[endpoint]
 	at := slices.IndexFunc(conns, func(c *sharedConn) bool { return c.calls < maxSharedCalls })
 	if at < 0 {
-		dialed, err := p.dial(endpoint)
+		dialed, err := p.newClient(endpoint)
 		if err != nil {
 			return nil, nil, err
 		}

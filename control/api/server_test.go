@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/deploy"
@@ -140,7 +141,7 @@ func TestCertificateOfAnotherClusterIsRefused(t *testing.T) {
 	t.Run("a foreign certificate", func(t *testing.T) {
 		config := s.admin(t)
 		config.Certificates = foreign.Certificates
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t),
+		_, err := operatorv1.NewOperatorClient(s.dial(t, credentials.NewTLS(config))).GetStatus(deadline(t),
 			&operatorv1.GetStatusRequest{})
 		// the client sends a certificate only if one of the server's CAs issued it
 		checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required")
@@ -148,43 +149,47 @@ func TestCertificateOfAnotherClusterIsRefused(t *testing.T) {
 	t.Run("a foreign certificate, insisted on", func(t *testing.T) {
 		config := s.admin(t)
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &foreign.Certificates[0], nil }
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t),
+		_, err := operatorv1.NewOperatorClient(s.dial(t, credentials.NewTLS(config))).GetStatus(deadline(t),
 			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "")
 	})
 	t.Run("a client that believes another authority", func(t *testing.T) {
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(foreign))).GetStatus(deadline(t),
+		_, err := operatorv1.NewOperatorClient(s.dial(t, credentials.NewTLS(foreign))).GetStatus(deadline(t),
 			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "signed by unknown authority")
 	})
 	t.Run("plaintext", func(t *testing.T) {
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, insecure.NewCredentials())).GetStatus(deadline(t),
+		_, err := operatorv1.NewOperatorClient(s.dial(t, insecure.NewCredentials())).GetStatus(deadline(t),
 			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "")
 	})
 	t.Run("TLS 1.2", func(t *testing.T) {
 		config := s.admin(t)
 		config.MinVersion, config.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t),
+		_, err := operatorv1.NewOperatorClient(s.dial(t, credentials.NewTLS(config))).GetStatus(deadline(t),
 			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "")
 	})
 }
 
 func TestUnknownMethodIsUnimplemented(t *testing.T) {
-	s := newSite(t)
-	err := s.operator(t).Invoke(deadline(t), "/pyserve.operator.v1.Operator/Imagine", &emptypb.Empty{}, &emptypb.Empty{})
-	checkCode(t, err, codes.Unimplemented, "")
-	_, err = interceptor{}.authorize(t.Context(), "/pyserve.operator.v1.Operator/Imagine")
-	checkCode(t, err, codes.Unimplemented, "is pyservectl newer than the control node?")
+	testenv.Bubble(t, func(t *testing.T) {
+		s := newSite(t)
+		err := s.operator(t).Invoke(deadline(t), "/pyserve.operator.v1.Operator/Imagine", &emptypb.Empty{}, &emptypb.Empty{})
+		checkCode(t, err, codes.Unimplemented, "")
+		_, err = interceptor{}.authorize(t.Context(), "/pyserve.operator.v1.Operator/Imagine")
+		checkCode(t, err, codes.Unimplemented, "is pyservectl newer than the control node?")
+	})
 }
 
 func TestCallerWithoutAConnectionIsUnauthenticated(t *testing.T) {
-	_, err := interceptor{control: newSite(t).control}.authorize(t.Context(), operatorv1.Operator_GetStatus_FullMethodName)
-	checkCode(t, err, codes.Unauthenticated, "no client certificate")
-	if caller(t.Context()) != (identity.Peer{}) {
-		t.Error("there is a caller")
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		_, err := interceptor{control: newSite(t).control}.authorize(t.Context(), operatorv1.Operator_GetStatus_FullMethodName)
+		checkCode(t, err, codes.Unauthenticated, "no client certificate")
+		if caller(t.Context()) != (identity.Peer{}) {
+			t.Error("there is a caller")
+		}
+	})
 }
 
 func TestHandlerPanicIsInternalError(t *testing.T) {
@@ -346,82 +351,88 @@ func TestSendRowsFillsMessages(t *testing.T) {
 }
 
 func TestStopEndsBlockedCalls(t *testing.T) {
-	s := newSite(t)
-	stream, err := fleetv1.NewFleetClient(s.node(t, "n1")).Connect(deadline(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{Name: "n1"}}}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := stream.Recv(); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	Stop(ctx, s.server)
-	<-s.done
-	if err := readToEnd(stream); errors.Is(err, io.EOF) {
-		t.Error("the stream ended as if by itself")
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		s := newSite(t)
+		stream, err := fleetv1.NewFleetClient(s.node(t, "n1")).Connect(deadline(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{Name: "n1"}}}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := stream.Recv(); err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		Stop(ctx, s.server)
+		<-s.done
+		if err := readToEnd(stream); errors.Is(err, io.EOF) {
+			t.Error("the stream ended as if by itself")
+		}
+	})
 }
 
 func TestViewerReadsButCannotChange(t *testing.T) {
-	s := newSite(t)
-	document := control.Document{
-		Data:  []byte("server: {reverse_proxy: [{path: /a, port: 1, request_headers: {set: {X-Key: {file: key}}}}]}\n"),
-		Files: map[string][]byte{"key": []byte("s3cret-value")},
-	}
-	if _, err := s.control.Rollouts.Apply(t.Context(), "admin", document, nil, func(*operatorv1.ApplyEvent) {}); err != nil {
-		t.Fatal(err)
-	}
-	conn, stop, err := NewViewer(s.control, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer stop()
-	viewer := operatorv1.NewOperatorClient(conn)
+	testenv.Bubble(t, func(t *testing.T) {
+		s := newSite(t)
+		document := control.Document{
+			Data:  []byte("server: {reverse_proxy: [{path: /a, port: 1, request_headers: {set: {X-Key: {file: key}}}}]}\n"),
+			Files: map[string][]byte{"key": []byte("s3cret-value")},
+		}
+		if _, err := s.control.Rollouts.Apply(t.Context(), "admin", document, nil, func(*operatorv1.ApplyEvent) {}); err != nil {
+			t.Fatal(err)
+		}
+		conn, stop, err := NewViewer(s.control, nil, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer stop()
+		viewer := operatorv1.NewOperatorClient(conn)
 
-	m, err := viewer.GetRoutePolicies(deadline(t), &operatorv1.GetRoutePoliciesRequest{Route: "/a"})
-	if got := strings.Join(m.GetPolicies(), "\n"); !strings.Contains(got, "X-Key") || strings.Contains(got, "s3cret") {
-		t.Errorf("policies: got %q, %v, want X-Key without its value", got, err)
-	}
-	_, err = viewer.GetRoutePolicies(deadline(t), &operatorv1.GetRoutePoliciesRequest{Route: "/b"})
-	if status.Code(err) != codes.NotFound {
-		t.Errorf("policies of an unknown route: got %v, want NotFound", err)
-	}
-	_, err = viewer.EndMaintenance(deadline(t), &operatorv1.EndMaintenanceRequest{Route: "/a"})
-	if status.Code(err) != codes.PermissionDenied {
-		t.Errorf("EndMaintenance: got %v, want PermissionDenied", err)
-	}
+		m, err := viewer.GetRoutePolicies(deadline(t), &operatorv1.GetRoutePoliciesRequest{Route: "/a"})
+		if got := strings.Join(m.GetPolicies(), "\n"); !strings.Contains(got, "X-Key") || strings.Contains(got, "s3cret") {
+			t.Errorf("policies: got %q, %v, want X-Key without its value", got, err)
+		}
+		_, err = viewer.GetRoutePolicies(deadline(t), &operatorv1.GetRoutePoliciesRequest{Route: "/b"})
+		if status.Code(err) != codes.NotFound {
+			t.Errorf("policies of an unknown route: got %v, want NotFound", err)
+		}
+		_, err = viewer.EndMaintenance(deadline(t), &operatorv1.EndMaintenanceRequest{Route: "/a"})
+		if status.Code(err) != codes.PermissionDenied {
+			t.Errorf("EndMaintenance: got %v, want PermissionDenied", err)
+		}
+	})
 }
 
 func TestTeamSeesOnlyItsOwnTraffic(t *testing.T) {
-	s := newSite(t)
-	for i := range uint64(2) {
-		counts := &fleetv1.Counts{Requests: 10 * i}
-		s.control.Traffic.Record(time.Now().Add(time.Duration(i)*time.Second), map[string]*fleetv1.Sample{"n1": {
-			At: durationpb.New(time.Duration(i) * time.Second), All: counts,
-			Routes:   []*fleetv1.RouteCounts{{Route: "shop/cart", Counts: counts}, {Route: "/admin", Counts: counts}},
-			Backends: []*fleetv1.BackendCounts{{Address: "a:1", Counts: counts}},
-		}})
-	}
-	m := s.control.Traffic.Watch()
-	if ownTraffic(teams.Team{Name: "shop"}, m); len(m.Routes) != 1 || m.Routes["shop/cart"] == nil || len(m.Backends) > 0 {
-		t.Errorf("got %v, want only the route shop/cart", m)
-	}
-	o, ctx := &operator{control: s.control}, context.WithValue(t.Context(), callerKey{}, identity.Peer{ActsFor: "shop"})
-	for request, want := range map[*operatorv1.GetTrafficHistoryRequest]int{
-		{Subject: &operatorv1.GetTrafficHistoryRequest_Route{Route: "shop/cart"}}: 1,
-		{Subject: &operatorv1.GetTrafficHistoryRequest_Route{Route: "/admin"}}:    0,
-		{Subject: &operatorv1.GetTrafficHistoryRequest_Backend{Backend: "a:1"}}:   0,
-	} {
-		if got, err := o.GetTrafficHistory(ctx, request); err != nil || len(got.GetPoints()) != want {
-			t.Errorf("history of %v: got %v, %v, want %d points", request, got, err, want)
+	testenv.Bubble(t, func(t *testing.T) {
+		s := newSite(t)
+		for i := range uint64(2) {
+			counts := &fleetv1.Counts{Requests: 10 * i}
+			s.control.Traffic.Record(time.Now().Add(time.Duration(i)*time.Second), map[string]*fleetv1.Sample{"n1": {
+				At: durationpb.New(time.Duration(i) * time.Second), All: counts,
+				Routes:   []*fleetv1.RouteCounts{{Route: "shop/cart", Counts: counts}, {Route: "/admin", Counts: counts}},
+				Backends: []*fleetv1.BackendCounts{{Address: "a:1", Counts: counts}},
+			}})
 		}
-	}
-	_, err := o.GetRoutePolicies(ctx, &operatorv1.GetRoutePoliciesRequest{Route: "/admin"})
-	if !errors.Is(err, deploy.ErrUnknownRoute) {
-		t.Errorf("policies of another owner's route: got %v, want %v", err, deploy.ErrUnknownRoute)
-	}
+		m := s.control.Traffic.Watch()
+		if ownTraffic(teams.Team{Name: "shop"}, m); len(m.Routes) != 1 || m.Routes["shop/cart"] == nil || len(m.Backends) > 0 {
+			t.Errorf("got %v, want only the route shop/cart", m)
+		}
+		o, ctx := &operator{control: s.control}, context.WithValue(t.Context(), callerKey{}, identity.Peer{ActsFor: "shop"})
+		for request, want := range map[*operatorv1.GetTrafficHistoryRequest]int{
+			{Subject: &operatorv1.GetTrafficHistoryRequest_Route{Route: "shop/cart"}}: 1,
+			{Subject: &operatorv1.GetTrafficHistoryRequest_Route{Route: "/admin"}}:    0,
+			{Subject: &operatorv1.GetTrafficHistoryRequest_Backend{Backend: "a:1"}}:   0,
+		} {
+			if got, err := o.GetTrafficHistory(ctx, request); err != nil || len(got.GetPoints()) != want {
+				t.Errorf("history of %v: got %v, %v, want %d points", request, got, err, want)
+			}
+		}
+		_, err := o.GetRoutePolicies(ctx, &operatorv1.GetRoutePoliciesRequest{Route: "/admin"})
+		if !errors.Is(err, deploy.ErrUnknownRoute) {
+			t.Errorf("policies of another owner's route: got %v, want %v", err, deploy.ErrUnknownRoute)
+		}
+	})
 }

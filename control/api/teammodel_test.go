@@ -24,6 +24,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/teams"
@@ -49,18 +50,21 @@ func TestTeamModel(t *testing.T) {
 	}
 	for seed, began := 0, time.Now(); seed < seeds || time.Since(began) < duration; seed++ {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
-			ran++
-			s := newSite(t)
-			w := &teamWorld{
-				t: t, Rand: rand.New(rand.NewPCG(uint64(seed), 0)), site: s, client: operatorv1.NewOperatorClient(s.operator(t)),
-				owners: map[string]modelOwner{"": {}}, orphans: map[string][]int{}, authors: map[string]int{}, accepted: accepted,
-			}
-			for range 150 {
-				w.step()
-				if w.checkInvariants(); t.Failed() {
-					t.Fatalf("after these steps:\n%s", strings.Join(w.steps, "\n"))
+			testenv.Bubble(t, func(t *testing.T) {
+				ran++
+				s := newSite(t)
+				w := &teamWorld{
+					t: t, Rand: rand.New(rand.NewPCG(uint64(seed), 0)), site: s, client: operatorv1.NewOperatorClient(s.operator(t)),
+					owners: map[string]modelOwner{"": {}}, orphans: map[string][]int{}, authors: map[string]int{}, accepted: accepted,
 				}
-			}
+				for range 150 {
+					<-time.After(time.Millisecond) // a team sees the events since its creation
+					w.step()
+					if w.checkInvariants(); t.Failed() {
+						t.Fatalf("after these steps:\n%s", strings.Join(w.steps, "\n"))
+					}
+				}
+			})
 		})
 	}
 	t.Logf("%d seeds, accepted operations: %v", ran, accepted)

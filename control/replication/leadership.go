@@ -40,6 +40,9 @@ func (l *Leadership) Leader() string {
 	return leader.Endpoint
 }
 
+// ElectionWait returns how long a caller should wait for a new leader.
+func (l *Leadership) ElectionWait() time.Duration { return l.store.Replica.ElectionWait() }
+
 // Changed returns a channel that is closed at the next store or leader change.
 func (l *Leadership) Changed() <-chan struct{} { return l.store.Changed() }
 

@@ -19,6 +19,8 @@ var (
 		"to add a control node, start it with --join, a control token and an empty --data-dir")
 	// ErrUnreachable is returned when a peer cannot be reached.
 	ErrUnreachable = errors.New("control node is unreachable")
+	// ErrJoinInterrupted means that a join reached the cluster, but the leader changed or is missing.
+	ErrJoinInterrupted = errors.New("the join was interrupted")
 )
 
 // Peers sends requests to other control nodes. Package api implements it over gRPC.

@@ -15,13 +15,11 @@ import (
 )
 
 const (
-	// electionTimeout is used for all raft timeouts with a single voter. It can be short because the election
-	// is uncontested.
-	electionTimeout = 50 * time.Millisecond
-	// With several voters, an unreachable leader is replaced after one to two heartbeatTimeouts. A leader steps
-	// down after leaseTimeout without responses from a majority.
-	heartbeatTimeout = 400 * time.Millisecond
-	leaseTimeout     = 400 * time.Millisecond
+	// soleVoterTimeout is used for all raft timeouts without a network. It can be short because the
+	// election is uncontested.
+	soleVoterTimeout = 50 * time.Millisecond
+	// DefaultRaftTimeout is the default of [Options.RaftTimeout].
+	DefaultRaftTimeout = 400 * time.Millisecond
 	// On an idle log, a follower learns of a commit within one to two commitTimeouts.
 	commitTimeout = 20 * time.Millisecond
 	// rpcTimeout is the idle timeout for raft RPCs. For snapshots, it applies per 256 KiB.
@@ -79,10 +77,15 @@ func (r *Replica) raftConfig(network bool) *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.Logger = &raftLogger{to: r.logger}
 	conf.LocalID = raft.ServerID(r.id)
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = electionTimeout, electionTimeout, electionTimeout
+
+	timeout := soleVoterTimeout
 	if network {
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = heartbeatTimeout, heartbeatTimeout, leaseTimeout
+		timeout = r.options.RaftTimeout
 	}
+	conf.HeartbeatTimeout = timeout
+	conf.ElectionTimeout = timeout
+	conf.LeaderLeaseTimeout = timeout
+
 	conf.CommitTimeout = commitTimeout
 	conf.SnapshotThreshold, conf.TrailingLogs, conf.SnapshotInterval = snapshotEntries, snapshotEntries, snapshotInterval
 	conf.NoSnapshotRestoreOnStart = true // done by restoreNewest
@@ -127,6 +130,20 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 	}
 	return e, nil
 }
+
+// campaign starts an election now instead of after the heartbeat timeout. raft has no such call,
+// but it checks for a leader whenever that timeout decreases.
+func (e *engine) campaign() error {
+	current := e.raft.ReloadableConfig()
+	longer := current
+	longer.HeartbeatTimeout++
+	longer.ElectionTimeout++
+	return errors.Join(e.raft.ReloadConfig(longer), e.raft.ReloadConfig(current))
+}
+
+// ElectionWait returns how long a caller should wait for a new leader. Followers notice the loss of
+// the leader within three timeouts, and a split vote takes up to two more.
+func (r *Replica) ElectionWait() time.Duration { return max(5*time.Second, 6*r.options.RaftTimeout) }
 
 const saveCommittedInterval = time.Second
 

@@ -82,8 +82,8 @@ func TestLargeRevisionOverSlowLinks(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
 		leader := c.get("c1")
-		c.fabric.slowDown("c2:1", 100_000)
-		c.fabric.slowDown("c3:1", 100_000)
+		c.network.Throttle("c2:1", 100_000)
+		c.network.Throttle("c3:1", 100_000)
 		large := make([]byte, 2_000_000)
 		mathrand.New(mathrand.NewSource(1)).Read(large)
 		began := time.Now()

@@ -61,7 +61,7 @@ var registerModel = porcupine.Model{
 // clients call the current leader and record each call's timing and result.
 type clients struct {
 	trio  *trio
-	began time.Time
+	clock atomic.Int64 // orders the calls and returns; many share an instant of virtual time
 	count atomic.Int64 // number of documents
 	large bool         // the revisions need uploads
 	seen  uint64       // the revision of the last hasProgress
@@ -72,6 +72,7 @@ type clients struct {
 
 func (c *clients) run(ctx context.Context, id int) {
 	for ctx.Err() == nil {
+		pause(time.Duration(rand.IntN(8)) * 10 * time.Millisecond) // clients often start together
 		seen, ok := c.do(ctx, id, call{})
 		if ok && rand.IntN(3) > 0 {
 			c.do(ctx, id, call{seen.number, fmt.Sprintf("document %d", c.count.Add(1))})
@@ -81,7 +82,7 @@ func (c *clients) run(ctx context.Context, id int) {
 
 // do makes one call. While the outcome is unknown, it retries with the same request ID and a growing timeout.
 func (c *clients) do(ctx context.Context, id int, in call) (outcome, bool) {
-	called, request := time.Since(c.began).Nanoseconds(), NewRequestID()
+	called, request := c.clock.Add(1), NewRequestID()
 	out, known, timeout := outcome{unknown: true}, false, 2*time.Second
 	for !known && ctx.Err() == nil {
 		if s := c.leading(); s != nil {
@@ -96,7 +97,7 @@ func (c *clients) do(ctx context.Context, id int, in call) (outcome, bool) {
 	if !known && in.document == "" {
 		return out, false // a read without a result needs no check
 	}
-	returned := time.Since(c.began).Nanoseconds()
+	returned := c.clock.Add(1)
 	if !known {
 		returned = math.MaxInt64
 	}
@@ -192,23 +193,36 @@ func chaosDuration(t *testing.T) time.Duration {
 }
 
 // TestNoWriteIsLostOrDoneTwice kills and isolates leaders while clients read and write. It then checks that the results
-// are linearizable. PYSERVE_STORE_CHAOS sets the duration, 12s by default.
+// are linearizable. PYSERVE_STORE_CHAOS sets the virtual duration, 12s by default.
 func TestNoWriteIsLostOrDoneTwice(t *testing.T) {
-	checkLinearizable(t, &clients{trio: newTrio(t, "c1", "c2", "c3"), began: time.Now()})
+	testenv.Bubble(t, func(t *testing.T) {
+		checkLinearizable(t, &clients{trio: newTrio(t, "c1", "c2", "c3")})
+	})
 }
 
 // TestNoUploadIsLostOrDoneTwice does the same with revisions that are uploaded in parts.
 func TestNoUploadIsLostOrDoneTwice(t *testing.T) {
-	clients := &clients{trio: newUploadTrio(t), began: time.Now(), large: true}
-	checkLinearizable(t, clients)
-	if used := clients.trio.leader().machine.usedVersion(); used < uploadVersion {
-		t.Errorf("only commands up to version %d were written", used)
-	}
+	testenv.Bubble(t, func(t *testing.T) {
+		clients := &clients{trio: newUploadTrio(t), large: true}
+		checkLinearizable(t, clients)
+		if used := clients.trio.leader().machine.usedVersion(); used < uploadVersion {
+			t.Errorf("only commands up to version %d were written", used)
+		}
+	})
 }
 
 func checkLinearizable(t *testing.T, clients *clients) {
 	t.Helper()
 	c := clients.trio
+	// Only a slow link gives a write a duration in virtual time, so that a fault can interrupt it.
+	speed := 20 << 10 // bytes per second
+	if clients.large {
+		speed = 4 * minUploadBytes
+	}
+	for _, name := range []string{"c1", "c2", "c3"} {
+		c.network.Throttle(name+":1", speed)
+	}
+
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	end := time.Now().Add(chaosDuration(t))
@@ -217,7 +231,7 @@ func checkLinearizable(t *testing.T, clients *clients) {
 		group.Go(func() { clients.run(ctx, id) })
 	}
 	kills, cuts := 0, 0
-	for time.Now().Before(end) || kills < 3 || clients.calls() < 20 { // a slow machine takes longer
+	for time.Now().Before(end) || kills < 3 || clients.calls() < 20 {
 		pause(time.Duration(300+rand.IntN(500)) * time.Millisecond)
 		leader := clients.leading()
 		if leader == nil || clients.large && !clients.hasProgress(leader) {
@@ -226,9 +240,9 @@ func checkLinearizable(t *testing.T, clients *clients) {
 		name := c.nameOf(leader)
 		if rand.IntN(4) == 0 {
 			cuts++
-			c.fabric.isolate(name+":1", true)
+			heal := c.network.Isolate(name)
 			pause(time.Duration(rand.IntN(1200)) * time.Millisecond)
-			c.fabric.isolate(name+":1", false)
+			heal()
 			continue
 		}
 		kills++
@@ -250,8 +264,8 @@ func checkLinearizable(t *testing.T, clients *clients) {
 	t.Logf("%d calls, %d leaders killed, %d cut off", len(clients.history), kills, cuts)
 }
 
-// hasProgress reports whether a revision was committed since it last returned true. On a slow machine, a
-// large one takes longer than an election.
+// hasProgress reports whether a revision was committed since it last returned true. An upload in
+// parts must get the chance to complete.
 func (c *clients) hasProgress(leader *Store) bool {
 	active := leader.Active()
 	if active == nil || active.Number == c.seen {

@@ -387,6 +387,9 @@ func (r *Replica) enableNetwork(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("start replication: %w", err) // the store stays closed until the process restarts
 	}
+	if err := next.campaign(); err != nil {
+		return fmt.Errorf("start replication: %w", err)
+	}
 	return r.awaitLeadership(ctx, membershipTimeout)
 }
 

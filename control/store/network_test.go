@@ -2,171 +2,51 @@ package store
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/cluster/testenv/memnet"
 )
 
-// fabric connects the stores of a test without sockets. It can isolate each of them.
-type fabric struct {
-	mu        sync.Mutex
-	listeners map[string]*fabricListener
-	cut       map[string]bool
-	links     map[net.Conn][2]string
-	slow      map[string]*slowLink // by destination address
-}
-
-// slowLink transmits packets of all its connections in turn.
-type slowLink struct {
-	busy      chan struct{} // semaphore held during a transmission; a mutex would stall virtual time
-	perPacket time.Duration
-}
-
-const packetBytes = 4 << 10
-
-type slowConn struct {
-	net.Conn
-	link *slowLink
-}
-
-func (c slowConn) Write(p []byte) (written int, err error) {
-	for len(p) > 0 && err == nil {
-		packet := p[:min(len(p), packetBytes)]
-		c.link.busy <- struct{}{}
-		time.Sleep(c.link.perPacket * time.Duration(len(packet)) / packetBytes)
-		<-c.link.busy
-		var n int
-		n, err = c.Conn.Write(packet)
-		written, p = written+n, p[n:]
-	}
-	return written, err
-}
-
-// slowDown limits new connections to an address to rate bytes per second.
-func (f *fabric) slowDown(address string, rate int) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.slow[address] = &slowLink{make(chan struct{}, 1), time.Second * packetBytes / time.Duration(rate)}
-	f.breakLinks(address)
-}
-
-func newFabric() *fabric {
-	return &fabric{
-		listeners: map[string]*fabricListener{}, cut: map[string]bool{}, links: map[net.Conn][2]string{},
-		slow: map[string]*slowLink{},
-	}
-}
-
-type fabricAddr string
-
-func (fabricAddr) Network() string  { return "fabric" }
-func (a fabricAddr) String() string { return string(a) }
-
-type fabricListener struct {
-	fabric   *fabric
-	address  string
-	incoming chan net.Conn
-	once     sync.Once
-	closed   chan struct{}
-}
-
-func (l *fabricListener) Accept() (net.Conn, error) {
-	select {
-	case conn := <-l.incoming:
-		return conn, nil
-	case <-l.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-func (l *fabricListener) Close() error {
-	l.once.Do(func() {
-		close(l.closed)
-		l.fabric.mu.Lock()
-		defer l.fabric.mu.Unlock()
-		if l.fabric.listeners[l.address] == l {
-			delete(l.fabric.listeners, l.address)
-		}
-		l.fabric.breakLinks(l.address)
-	})
-	return nil
-}
-
-func (l *fabricListener) Addr() net.Addr { return fabricAddr(l.address) }
-
-func (f *fabric) network(address string) *Network {
+// testNetwork returns the network of the store that listens on address.
+func testNetwork(network *memnet.Network, address string) *Network {
+	host, _, _ := net.SplitHostPort(address)
 	return &Network{
 		Listen: func() (net.Listener, error) {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			if f.listeners[address] != nil {
-				return nil, fmt.Errorf("%s: address already in use", address)
-			}
-			l := &fabricListener{fabric: f, address: address, incoming: make(chan net.Conn), closed: make(chan struct{})}
-			f.listeners[address] = l
-			return l, nil
+			l, err := network.Listen(address)
+			return resettingListener{l, network}, err
 		},
-		Dial: func(to string, timeout time.Duration) (net.Conn, error) { return f.dial(address, to, timeout) },
+		Dial: func(to string, _ time.Duration) (net.Conn, error) {
+			return network.Dialer(host)(context.Background(), to)
+		},
 	}
 }
 
-func (f *fabric) dial(from, to string, timeout time.Duration) (net.Conn, error) {
-	f.mu.Lock()
-	l := f.listeners[to]
-	if l == nil || f.cut[from] || f.cut[to] {
-		f.mu.Unlock()
-		return nil, errors.New("no way to " + to)
-	}
-	here, there := net.Pipe()
-	f.links[here], f.links[there] = [2]string{from, to}, [2]string{from, to}
-	link := f.slow[to]
-	f.mu.Unlock()
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
-	select {
-	case l.incoming <- there:
-		if link != nil {
-			return slowConn{here, link}, nil
-		}
-		return here, nil
-	case <-l.closed:
-	case <-timer.C:
-	}
-	here.Close()
-	return nil, errors.New("no response from " + to)
+// resettingListener closes its connections with it, as the listener of package raftnet does.
+type resettingListener struct {
+	net.Listener
+	network *memnet.Network
 }
 
-// breakLinks closes the connections of an address. The caller holds mu.
-func (f *fabric) breakLinks(address string) {
-	for conn, ends := range f.links {
-		if ends[0] == address || ends[1] == address {
-			conn.Close()
-			delete(f.links, conn)
-		}
-	}
-}
-
-func (f *fabric) isolate(address string, cut bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.cut[address] = cut
-	f.breakLinks(address)
+func (l resettingListener) Close() error {
+	unblock := l.network.Block(memnet.Any, l.Addr().String())
+	defer unblock()
+	return l.Listener.Close()
 }
 
 type trio struct {
-	t      testing.TB
-	fabric *fabric
-	mu     sync.Mutex // guards stores, which forwarding reads
-	stores map[string]*Store
-	dirs   map[string]string
+	t       testing.TB
+	network *memnet.Network
+	mu      sync.Mutex // guards stores, which forwarding reads
+	stores  map[string]*Store
+	dirs    map[string]string
 	// versions applies to stores opened later. If nil, the current versions are used.
-	versions *versions
-	sealKey  []byte // for stores opened later; if nil, testKey is used
+	versions    *versions
+	raftTimeout time.Duration // for stores opened later
+	sealKey     []byte        // for stores opened later; if nil, testKey is used
 }
 
 func (c *trio) key(used bool) ([]byte, error) {
@@ -179,7 +59,7 @@ func (c *trio) key(used bool) ([]byte, error) {
 // newTrio opens the first store and joins the others to it.
 func newTrio(t testing.TB, names ...string) *trio {
 	t.Helper()
-	c := &trio{t: t, fabric: newFabric(), stores: map[string]*Store{}, dirs: map[string]string{}}
+	c := &trio{t: t, network: memnet.New(), stores: map[string]*Store{}, dirs: map[string]string{}}
 	t.Cleanup(c.closeAll)
 	c.open(names[0], "")
 	first := c.get(names[0])
@@ -208,8 +88,8 @@ func (c *trio) options(name, id string) Options {
 		c.dirs[name] = c.t.TempDir()
 	}
 	return Options{
-		Dir: c.dirs[name], Name: name, Server: id, Network: c.fabric.network(name + ":1"), Forward: c.forward, Key: c.key,
-		Now: func() time.Time { return someTime }, versions: c.versions,
+		Dir: c.dirs[name], Name: name, Server: id, Network: testNetwork(c.network, name+":1"), Forward: c.forward, Key: c.key,
+		Now: func() time.Time { return someTime }, versions: c.versions, RaftTimeout: c.raftTimeout,
 	}
 }
 

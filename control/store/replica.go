@@ -163,7 +163,7 @@ func (r *Replica) awaitLeadership(ctx context.Context, timeout time.Duration) er
 // awaitCatchUp waits until this replica has applied the leader's commits. Without a leader it eventually
 // gives up, so that the stored state can still be served to nodes.
 func (r *Replica) awaitCatchUp(ctx context.Context) error {
-	timer := time.NewTimer(openTimeout)
+	timer := time.NewTimer(max(openTimeout, r.ElectionWait()))
 	defer timer.Stop()
 	poll, noLeader := time.NewTicker(10*time.Millisecond), time.NewTicker(noLeaderInterval)
 	defer poll.Stop()

@@ -236,7 +236,7 @@ func TestReplicaRejoinsAfterARestart(t *testing.T) {
 func TestAddressInUseFailsOnlyTheJoin(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1")
-		l, err := c.fabric.network("c1:1").Listen()
+		l, err := c.network.Listen("c1:1")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -434,7 +434,7 @@ func TestStartWithoutALeaderRestoresCommittedEntries(t *testing.T) {
 			c.stop(name)
 		}
 		o := c.options("c3", "")
-		o.Logger = slog.New(slog.DiscardHandler)
+		o.Logger, o.RaftTimeout = slog.New(slog.DiscardHandler), DefaultRaftTimeout
 		r := &Replica{options: o, now: o.Now, logger: o.Logger}
 		s := &Store{Replica: r}
 		defer s.Close()

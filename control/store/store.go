@@ -69,6 +69,10 @@ type Options struct {
 	Lock *Lock
 	// Network connects to other control nodes. If nil, the store cannot be replicated.
 	Network *Network
+	// RaftTimeout is raft's heartbeat, election and lease timeout with several control nodes. Followers
+	// replace a silent leader after one to three timeouts, and a leader steps down after one without
+	// a majority. Zero means [DefaultRaftTimeout].
+	RaftTimeout time.Duration
 	// Server is the ID under which an existing cluster admitted this control node; an empty directory then
 	// starts as a follower. It is empty for the first control node of a new cluster.
 	Server string
@@ -125,6 +129,9 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	if o.Now == nil {
 		o.Now = time.Now
+	}
+	if o.RaftTimeout == 0 {
+		o.RaftTimeout = DefaultRaftTimeout
 	}
 	if o.DiskHangTimeout == 0 {
 		o.DiskHangTimeout = 10 * time.Second

@@ -376,8 +376,8 @@ func TestOtherWritesPassALargeRevision(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newUploadTrio(t)
 		leader := c.get("c1")
-		c.fabric.slowDown("c2:1", 1_000_000)
-		c.fabric.slowDown("c3:1", 1_000_000)
+		c.network.Throttle("c2:1", 1_000_000)
+		c.network.Throttle("c3:1", 1_000_000)
 		large := proposal(leader, routes(t, map[string]string{"a": strings.Repeat("a", 17_000_000)}), "large")
 		done, start := make(chan error, 1), time.Now()
 		go func() {

@@ -18,9 +18,8 @@ const (
 	writeTimeout = 30 * time.Second
 	minWriteRate = 100_000
 	// leaderTimeout is the maximum time a sole voter waits for leadership, which it cannot gain while the
-	// disk is full. electionWait is the equivalent for a replicated store.
+	// disk is full.
 	leaderTimeout    = 2 * time.Second
-	electionWait     = 5 * time.Second
 	leaderRetryDelay = 20 * time.Millisecond
 )
 
@@ -108,7 +107,7 @@ func noLeaderError(err error, maybeStored bool) error {
 
 func (r *Replica) leaderWait() time.Duration {
 	if r.replicated() {
-		return electionWait
+		return r.ElectionWait()
 	}
 	return leaderTimeout
 }

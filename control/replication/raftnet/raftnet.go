@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -30,25 +29,28 @@ const (
 	writeBuffer = 64 << 10
 )
 
-// New returns a store network that listens on address.
-func New(address string, server, client *tls.Config) *store.Network {
+// New returns a store network that adds TLS to the connections of listen and dial.
+func New(listen func() (net.Listener, error), dial dialer.Func, server, client *tls.Config) *store.Network {
 	return &store.Network{
 		Listen: func() (net.Listener, error) {
-			l, err := net.Listen("tcp", address)
+			l, err := listen()
 			if err != nil {
-				return nil, fmt.Errorf("--raft: cannot listen on %s: %w", address, err)
+				return nil, err
 			}
 			return NewListener(l, server), nil
 		},
 		Dial: func(address string, timeout time.Duration) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(context.Background(), timeout)
 			defer cancel()
-			plain, err := dialer.Dial(ctx, address)
+			plain, err := dial(ctx, address)
 			if err != nil {
 				return nil, err
 			}
+
 			secured := tls.Client(plain, client)
-			err = plain.(*net.TCPConn).SetWriteBuffer(writeBuffer)
+			if tcp, ok := plain.(*net.TCPConn); ok {
+				err = tcp.SetWriteBuffer(writeBuffer)
+			}
 			if err == nil {
 				err = secured.HandshakeContext(ctx)
 			}
