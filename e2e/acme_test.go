@@ -66,12 +66,12 @@ func (c *cluster) haveCertificates(roots *x509.CertPool, hosts ...string) {
 }
 
 func TestCertificatesArriveAlthoughTheLeaderDies(t *testing.T) {
-	testenv.Long(t, "waits for a slow ACME server")
 	port := freePort(t)
 	authority := pebble.Start(t, pebble.Options{TLSPort: port, Environment: []string{"PEBBLE_VA_NOSLEEP=0", "PEBBLE_VA_SLEEPTIME=3"}})
 	c := newCluster(t)
 	others := []*daemon{c.addControl("second", c.control), c.addControl("third", c.control)}
 	c.controlsShow("control", "second", "third")
+	c.elect(c.control, others...)
 	c.startPublicNodes(port)
 	hosts := []string{"a.example.com", "b.example.com", "c.example.com"}
 	for i, host := range hosts {
@@ -95,7 +95,6 @@ func TestCertificatesArriveAlthoughTheLeaderDies(t *testing.T) {
 }
 
 func TestRenewalUnderLoad(t *testing.T) {
-	testenv.Long(t, "waits for a certificate to age")
 	port := freePort(t)
 	authority := pebble.Start(t, pebble.Options{TLSPort: port, Profiles: map[string]time.Duration{"brief": 45 * time.Second}})
 	authority.SetAddress("shop.example.com", "127.0.0.2")
@@ -172,7 +171,6 @@ func dnsHook(t *testing.T, authority *pebble.Authority) string {
 }
 
 func TestWildcardCertificateBehindAFirewall(t *testing.T) {
-	testenv.Long(t, "waits for DNS propagation")
 	authority := pebble.Start(t, pebble.Options{}) // it cannot reach any node
 	c := &cluster{t: t, dir: t.TempDir()}
 	c.controlFlags = []string{"--dns-hook", dnsHook(t, authority)}

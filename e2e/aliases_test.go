@@ -6,14 +6,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestAliases checks that the spellings of earlier releases have the same output, exit code and audit entries as the
 // current ones.
 func TestAliases(t *testing.T) {
-	testenv.Long(t, "runs every alias and its command several times")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c.mustApply(route("/", newBackend(t, "b").port))

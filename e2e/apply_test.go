@@ -9,8 +9,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestApplyIsRefusedIfANodeRefuses applies a config whose port is in use. One node takes its port from the
@@ -152,7 +150,6 @@ func TestConcurrentApplies(t *testing.T) {
 
 // TestLargeConfig applies a config that spans several messages, then adds one route.
 func TestLargeConfig(t *testing.T) {
-	testenv.Long(t, "applies a very large config")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")

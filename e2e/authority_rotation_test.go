@@ -4,14 +4,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestCARotation rotates the CA under load. Nodes, contexts and tokens of the old CA work until the
 // rotation finishes.
 func TestCARotation(t *testing.T) {
-	testenv.Long(t, "renews every certificate of a cluster")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	c.mustApply(route("/", newBackend(t, "b").port))
@@ -58,7 +55,6 @@ func TestCARotation(t *testing.T) {
 // TestIdentityWithThreeControls checks across control nodes that a single-use token enrolls only one node, a
 // revoked node is disconnected, the audit trail is shared, and a CA rotation reaches every control node.
 func TestIdentityWithThreeControls(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t)
 	c1 := c.control

@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // newGroup returns a cluster of three control nodes that share one command line. It does not start them.
@@ -66,7 +64,6 @@ func (c *cluster) oneCluster(controls []*daemon) {
 // TestOneCommandStartsEveryControl kills a control node while it is creating the cluster. A node then joins
 // with the secret.
 func TestOneCommandStartsEveryControl(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c, controls := newGroup(t)
 	first := controls[1] // c1 sorts first
@@ -88,7 +85,6 @@ func TestOneCommandStartsEveryControl(t *testing.T) {
 // TestControlReturnsWithAnEmptyDisk starts all control nodes at once. One later loses its disk and rejoins
 // with the same command line.
 func TestControlReturnsWithAnEmptyDisk(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c, controls := newGroup(t)
 	for _, d := range controls {

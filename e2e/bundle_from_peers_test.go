@@ -6,14 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestNodesGetABundleFromPeersWithoutControl kills the control node and restarts two nodes that missed the
 // latest revision. One of them has also lost its bundles. Both must fetch the revision from their peers.
 func TestNodesGetABundleFromPeersWithoutControl(t *testing.T) {
-	testenv.Long(t, "runs five nodes")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3", "n4", "n5")
 	port := newBackend(t, "b1").port

@@ -7,13 +7,10 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestRoles runs commands with a context for each role.
 func TestRoles(t *testing.T) {
-	testenv.Long(t, "runs pyservectl for each role")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	document := c.write("config.yaml", route("/", newBackend(t, "b").port))

@@ -6,8 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 func TestRestoreMergesMembersThatRegisteredFirst(t *testing.T) {
@@ -42,7 +40,6 @@ func TestRestoreMergesMembersThatRegisteredFirst(t *testing.T) {
 // A control node that has just started, like a new leader, has not heard from the nodes yet.
 func TestCommandsAwaitOrNameNodesAfterARestart(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t, "it waits for a node that does not reconnect")
 	c := newCluster(t, "n1", "n2")
 	c.mustApply("server: {reverse_proxy: [{name: web, cache: true, backends: ['127.0.0.1:1', {service: api}]}]}")
 	c.control.kill()

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // controlRow is a row of `pyservectl get controls -o json`.
@@ -76,6 +74,23 @@ func (c *cluster) leads(controls ...*daemon) *daemon {
 	return found
 }
 
+// elect makes a control node the leader, by restarting each other one that leads.
+func (c *cluster) elect(want *daemon, others ...*daemon) {
+	c.t.Helper()
+	for {
+		leader := c.leads(append(others, want)...)
+		if leader == want {
+			return
+		}
+
+		leader.stop(c.t)
+		c.start(leader)
+		if !c.up(leader) {
+			c.t.Fatalf("%s did not restart:\n%s", leader.name, leader.stderr.String())
+		}
+	}
+}
+
 // controlsShow waits until `get controls` lists exactly the named control nodes, all as reachable voters.
 func (c *cluster) controlsShow(names ...string) {
 	c.t.Helper()
@@ -97,9 +112,8 @@ func (c *cluster) controlsShow(names ...string) {
 // accepted apply may be lost and no request may fail. A fourth control node that joins afterwards must catch
 // up.
 func TestLeaderFailuresDuringApplies(t *testing.T) {
-	testenv.Long(t, "fails the leader repeatedly")
 	t.Parallel()
-	c := newCluster(t)
+	c := newFailoverCluster(t)
 	c1 := c.control
 	controls := []*daemon{c1, c.addControl("c2", c1)}
 	controls = append(controls, c.addControl("c3", controls[1]))
@@ -171,6 +185,7 @@ func TestPlannedStopTransfersLeadership(t *testing.T) {
 	c.controlsShow("c2", "c3", "control")
 	b := newBackend(t, "b")
 	c.mustApply(route("/a", b.port))
+	c.elect(c1, c2, c3)
 	c1.signal(t, syscall.SIGTERM)
 	c.mustApply(route("/b", b.port))
 	if code := c1.wait(t); code != 0 {
@@ -195,7 +210,7 @@ func TestPlannedStopTransfersLeadership(t *testing.T) {
 // TestLostMajority loses two of three control nodes permanently.
 func TestLostMajority(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, "n1")
+	c := newFailoverCluster(t, "n1")
 	c1 := c.control
 	c2, c3 := c.addControl("c2", c1), c.addControl("c3", c1)
 	c.controlsShow("c2", "c3", "control")
@@ -229,9 +244,8 @@ func TestLostMajority(t *testing.T) {
 // TestControlsRestartOneByOne kills all three control nodes, as in a power failure. The first to restart must
 // wait for the second, since a leader needs a majority.
 func TestControlsRestartOneByOne(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
-	c := newCluster(t, "n1")
+	c := newFailoverCluster(t, "n1")
 	c1 := c.control
 	c2, c3 := c.addControl("c2", c1), c.addControl("c3", c1)
 	c.controlsShow("c2", "c3", "control")
@@ -314,7 +328,6 @@ func TestBackupAndRestore(t *testing.T) {
 // TestControlChangesItsAddresses restarts a control node on new addresses, which the rest of the cluster must
 // learn.
 func TestControlChangesItsAddresses(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control
@@ -354,7 +367,6 @@ func TestControlChangesItsAddresses(t *testing.T) {
 // TestControlWithItsOwnClusterJoins starts a control node first without --join, as a new user would, and then
 // with it.
 func TestControlWithItsOwnClusterJoins(t *testing.T) {
-	testenv.Long(t, "runs several control nodes")
 	t.Parallel()
 	c, other := newCluster(t), newCluster(t)
 	b := newBackend(t, "b")
@@ -399,9 +411,8 @@ func TestControlWithItsOwnClusterJoins(t *testing.T) {
 
 // TestRevocationWhileTheLeaderHangs checks that the next leader completes the revocation within seconds.
 func TestRevocationWhileTheLeaderHangs(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
-	c := newCluster(t, "n1")
+	c := newFailoverCluster(t, "n1")
 	c2 := c.addControl("c2", c.control)
 	c3 := c.addControl("c3", c.control)
 	c.controlsShow("c2", "c3", "control")

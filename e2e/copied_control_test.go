@@ -5,8 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // copyOf returns a control node with new addresses and a copy of d's data directory. d must be stopped.
@@ -24,7 +22,6 @@ func (c *cluster) copyOf(d *daemon, suffix string) *daemon {
 
 // TestCopiedControlIsRefused starts copies of a follower and of the leader while the originals run.
 func TestCopiedControlIsRefused(t *testing.T) {
-	testenv.Long(t, "waits for gossip timeouts")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control

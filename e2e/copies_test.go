@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // liveDir is the data directory of a running daemon. It hides temporary files, which may disappear at any time.
@@ -22,7 +20,6 @@ func (d liveDir) ReadDir(name string) ([]fs.DirEntry, error) {
 
 // TestCopiedDataDirectory starts nodes from copies of one data directory, like machines cloned from an image.
 func TestCopiedDataDirectory(t *testing.T) {
-	testenv.Long(t, "waits for the copy to be detected")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c.mustApply(route("/", newBackend(t, "b").port))

@@ -46,6 +46,7 @@ func TestDashboardNamesIncidents(t *testing.T) {
 	t.Cleanup(consul.Close)
 
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--consul", consul.URL}}
+	c.quickFailover = true
 	c.begin("n1")
 	document := route("/flaky", flaky.Listener.Addr().(*net.TCPAddr).Port) +
 		fmt.Sprintf("    - {path: /pair, backends: [%s, %s]}\n", stable.address(), local(doomedPort)) +

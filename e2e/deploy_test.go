@@ -11,8 +11,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // deployConfig retries errors, which hides a broken version from clients and from the routes' counters.
@@ -146,9 +144,8 @@ func TestDeploy(t *testing.T) {
 
 // TestInterruptedDeploy kills the command, and then the leader, in each phase of a deploy.
 func TestInterruptedDeploy(t *testing.T) {
-	testenv.Long(t, "kills the leader three times")
 	t.Parallel()
-	c := newCluster(t, "n1")
+	c := newFailoverCluster(t, "n1")
 	controls := []*daemon{c.control, c.addControl("c2", c.control), c.addControl("c3", c.control)}
 	c.controlsShow("c2", "c3", "control")
 	n, client := c.node("n1"), newClient(t, nil, false)
@@ -204,7 +201,6 @@ func TestInterruptedDeploy(t *testing.T) {
 
 func TestDeployWithOnlyStickyClients(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t, "it waits for two watches")
 	c := newCluster(t, "n1")
 	v1, v2, address := newAppVersion(t, "v1"), newAppVersion(t, "v2"), "http://"+c.node("n1").listen+"/"
 	v2.broken.Store(true)
@@ -230,7 +226,6 @@ func TestDeployWithOnlyStickyClients(t *testing.T) {
 }
 
 func TestRollbackDuringTheDrain(t *testing.T) {
-	testenv.Long(t, "starts another cluster")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	old, next := newBackend(t, "old"), newAppVersion(t, "next")
@@ -247,7 +242,6 @@ func TestRollbackDuringTheDrain(t *testing.T) {
 }
 
 func TestTeamDeploys(t *testing.T) {
-	testenv.Long(t, "starts another cluster")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	v1, v2 := newAppVersion(t, "v1"), newAppVersion(t, "v2")

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // saveIdentity copies the control node's identity directory, as docs/guides/backup.md advises, and returns the copy.
@@ -114,7 +112,6 @@ func (c *cluster) ctlWithContext(context string, args ...string) result {
 
 // TestRebuildAfterTotalLoss follows "After a total loss" in docs/guides/backup.md.
 func TestRebuildAfterTotalLoss(t *testing.T) {
-	testenv.Long(t, "builds a cluster twice")
 	t.Parallel()
 	c := newCluster(t)
 	f := newAccessFixture(c)

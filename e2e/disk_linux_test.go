@@ -259,8 +259,10 @@ func TestOneOfThreeControlsHasAFullDisk(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "control", 1024, "n1")
 	c1 := c.control
-	c.addControl("c3", c.addControl("c2", c1))
+	c2 := c.addControl("c2", c1)
+	c3 := c.addControl("c3", c2)
 	c.controlsShow("c2", "c3", "control")
+	c.elect(c1, c2, c3)
 	b := newBackend(t, "b")
 	c.mustApply(route("/a", b.port))
 	c.converged()

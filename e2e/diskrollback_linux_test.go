@@ -129,8 +129,10 @@ func TestOnlyControlNodeRollsBackWithAFullDisk(t *testing.T) {
 func TestNextLeaderRollsBackAfterAFullDisk(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "control", 1024, "n1", "n2")
-	c.addControl("c3", c.addControl("c2", c.control))
+	c2 := c.addControl("c2", c.control)
+	c3 := c.addControl("c3", c2)
 	c.controlsShow("c2", "c3", "control")
+	c.elect(c.control, c2, c3)
 	c.mustApply(route("/a", newBackend(t, "b").port))
 	c.beginBrokenWave()
 	fill(t, c.control) // the write that ends the rollout is usually the first to fail

@@ -6,6 +6,8 @@
 // its own processes on 127.0.0.1 and stops them when it finishes. The harness_*_test.go files contain the
 // shared helpers; every other file is named after the feature it tests.
 //
+// With -short, only the journeys listed in harness_main_test.go run, unless -run selects tests.
+//
 // TestSoak runs all kinds of traffic, failures and applies concurrently for eight seconds, or for the
 // duration in SOAK (`make soak`).
 package e2e

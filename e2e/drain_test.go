@@ -13,8 +13,6 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // balancer is a client behind a simple round-robin load balancer. It polls every node's /readyz ten times a
@@ -212,7 +210,6 @@ func (b *balancer) talk(socket *websocket.Conn) error {
 }
 
 func TestRollingRestartLosesNoRequest(t *testing.T) {
-	testenv.Long(t, "restarts five nodes under load")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3", "n4", "n5")
 	backend := newBackend(t, "b1")

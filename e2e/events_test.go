@@ -11,8 +11,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 type clusterEvent struct {
@@ -173,7 +171,6 @@ func (b *lossyProxy) loseConnections() {
 }
 
 func TestEventsContinueAfterASilentlyLostConnection(t *testing.T) {
-	testenv.Long(t, "waits for a keepalive timeout")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newLossyProxy(t, c.control.listen)

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 type explanation struct {
@@ -35,7 +33,6 @@ func (c *cluster) explain(code int, args ...string) (e explanation) {
 
 // TestExplainMatchesForwarding compares the output of explain with the request that the backend receives.
 func TestExplainMatchesForwarding(t *testing.T) {
-	testenv.Long(t, "runs pyservectl for many requests")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")

@@ -9,8 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 type gossipKey struct {
@@ -66,7 +64,6 @@ func keysOf(t *testing.T, control *daemon) []string {
 // TestGossipKeyRotation rotates the key while one node is stopped. The node must rejoin gossip after its restart, and
 // no output and no log may contain a key.
 func TestGossipKeyRotation(t *testing.T) {
-	testenv.Long(t, "waits for gossip")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	c.mustApply(route("/", newBackend(t, "b").port))
@@ -118,13 +115,13 @@ func TestGossipKeyRotation(t *testing.T) {
 
 // TestGossipKeyRotationSurvivesALeaderFailure kills a node, so that the rotation waits for it, and then the leader.
 func TestGossipKeyRotationSurvivesALeaderFailure(t *testing.T) {
-	testenv.Long(t, "waits for several elections")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c1 := c.control
 	c2, c3 := c.addControl("c2", c1), c.addControl("c3", c1)
 	c.controlsShow("c2", "c3", "control")
 	c.mustApply(route("/", newBackend(t, "b").port))
+	c.elect(c1, c2, c3)
 	c.allAlive("n1")
 	c.node("n1").kill()
 	c.ctl("gossip", "rotate", "--timeout", "5s").must(t, 1, "is being distributed", "n1")

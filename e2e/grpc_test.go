@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/cluster/testenv/proc"
 )
 
@@ -21,7 +20,6 @@ var interopCases = []string{
 
 // TestGRPCInterop runs the gRPC interoperability tests through three nodes.
 func TestGRPCInterop(t *testing.T) {
-	testenv.Long(t, "builds gRPC's interop client and server")
 	t.Parallel()
 	tool := func(name string) string {
 		path, err := proc.Tool("google.golang.org/grpc/interop/" + name)

@@ -33,6 +33,8 @@ type cluster struct {
 	applied int // config files written so far
 	// controlFlags are extra flags for the first control node.
 	controlFlags []string
+	// quickFailover keeps the default of --raft-timeout.
+	quickFailover bool
 	// version holds the binaries for the control node and ctl. If empty, the binaries under test are used.
 	version binaries
 }
@@ -42,6 +44,15 @@ type cluster struct {
 func newCluster(t *testing.T, names ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, dir: t.TempDir()}
+	c.begin(names...)
+	return c
+}
+
+// newFailoverCluster is like newCluster, for tests that time a failover or wait for several. Its
+// control nodes have the default --raft-timeout, so on a busy machine the leader can change at any time.
+func newFailoverCluster(t *testing.T, names ...string) *cluster {
+	t.Helper()
+	c := &cluster{t: t, dir: t.TempDir(), quickFailover: true}
 	c.begin(names...)
 	return c
 }
@@ -91,6 +102,9 @@ func (c *cluster) addNode(name string, flags ...string) *daemon {
 	return n
 }
 
+// raftTimeout is long enough that a busy machine causes no election.
+const raftTimeout = "3s"
+
 // arguments returns the daemon's command line.
 func (c *cluster) arguments(d *daemon) []string {
 	args := []string{d.kind, "--name", d.name, "--data-dir", d.dataDir, "--admin", d.admin, "--gossip", d.gossip, "--log-level", "debug"}
@@ -99,6 +113,10 @@ func (c *cluster) arguments(d *daemon) []string {
 	}
 	if d.raft != "" {
 		args = append(args, "--raft", d.raft)
+	}
+	underTest := cmp.Or(d.program, programs.pyserve) == programs.pyserve // releases lack the flag
+	if d.kind == "control" && underTest && !c.quickFailover {
+		args = append(args, "--raft-timeout", raftTimeout)
 	}
 	if d.kind == "node" {
 		args = append(args, "--control", c.control.listen, "--token-file", c.joinToken())

@@ -1,15 +1,56 @@
 package e2e
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
+	"reflect"
+	"runtime"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pyserve/pyserve/cluster/testenv/pebble"
 )
+
+// journeys are the tests of the short tier: the main job, from start to stop. The other tests run
+// without -short, or when -run names them.
+var journeys = []func(*testing.T){
+	TestThreeNodesForwardAlike,
+	TestUpRunsACluster,
+	TestKilledBackendUnderLoad,
+	TestApplyIsRefusedIfANodeRefuses,
+	TestHistoryAndRollback,
+	TestNodesJoinAfterAnApply,
+	TestNodeStartsBeforeControl,
+	TestReturningNodeGetsTheNewestRevision,
+	TestClusterConcurrencyLimit,
+	TestPlannedStopTransfersLeadership,
+	TestStoppedNodeCompletesItsRequests,
+	TestDownstreamTLS,
+	TestRunKeepsTheStoredConfig,
+	TestStandaloneNodeReloadsItsFile,
+	TestValidateWorksOffline,
+	TestBackupAndRestore,
+}
+
+// selectJourneys restricts a short run to the journeys.
+func selectJourneys() error {
+	flag.Parse()
+	if !testing.Short() || flag.Lookup("test.run").Value.String() != "" {
+		return nil
+	}
+
+	var names []string
+	for _, test := range journeys {
+		name := runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name()
+		names = append(names, path.Ext(name)[1:])
+	}
+	return flag.Set("test.run", "^("+strings.Join(names, "|")+")$")
+}
 
 // programs holds the paths of the binaries under test. Only TestMain sets them.
 var programs binaries
@@ -30,6 +71,11 @@ func TestMain(m *testing.M) {
 }
 
 func run(m *testing.M) (code int) {
+	if err := selectJourneys(); err != nil {
+		fmt.Fprintln(os.Stderr, "e2e:", err)
+		return 1
+	}
+
 	dir, err := os.MkdirTemp("", "pyserve-e2e-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "e2e:", err)

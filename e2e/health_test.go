@@ -4,13 +4,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestKilledBackendUnderLoad kills one of two backends. No request fails, and get backends reports the dead backend.
 func TestKilledBackendUnderLoad(t *testing.T) {
-	testenv.Long(t, "runs a cluster under load")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	portA, portB := freePort(t), freePort(t)

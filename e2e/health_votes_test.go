@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
@@ -83,7 +82,6 @@ func (w whyRow) counted(state string) (n int) {
 // TestThreeOfFiveNodesProbeABackend counts the health checks of a backend. Then it stops the backend and checks that
 // every node reports the majority's decision.
 func TestThreeOfFiveNodesProbeABackend(t *testing.T) {
-	testenv.Long(t, "runs five nodes")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3", "n4", "n5")
 	bell := newDoorbell(t)

@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/cluster/testenv/pebble"
 )
 
@@ -18,7 +17,6 @@ import (
 // certificate whose challenge one of them answered. They must still serve it after being replaced or killed
 // while all control nodes are down.
 func TestIssuedCertificatesNeedNoControl(t *testing.T) {
-	testenv.Long(t, "runs an ACME server and a cluster")
 	t.Parallel()
 	c, backend := newCluster(t), newBackend(t, "b1")
 	controls := []*daemon{c.control, c.addControl("c2", c.control)}

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // Environment variables for running more rounds or reproducing an earlier run.
@@ -87,7 +85,6 @@ func (c *cluster) restart(killed []*daemon) {
 // control node must hold either the complete old or the complete new revision, all nodes must serve it, and
 // the next apply must succeed.
 func TestKillDuringApply(t *testing.T) {
-	testenv.Long(t, "kills processes in many rounds")
 	t.Parallel()
 	rounds, random := killRounds(t, 25)
 	c := newCluster(t, "n1", "n2")
@@ -141,7 +138,6 @@ var bootedFrom = regexp.MustCompile(`msg="serving the last known good bundle" re
 // TestNodeKilledWhileItWritesABundle kills a node shortly after the control node has stored a revision. The
 // node must start with the complete old or the complete new bundle, and then serve the new one.
 func TestNodeKilledWhileItWritesABundle(t *testing.T) {
-	testenv.Long(t, "kills a node in many rounds")
 	t.Parallel()
 	rounds, random := killRounds(t, 50)
 	c := newCluster(t, "n1")

@@ -4,14 +4,11 @@ import (
 	"os"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestNodeJoinsAControlThatLostItsData wipes the only control node's data directory. The nodes keep serving
 // and join the new cluster with its token.
 func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
-	testenv.Long(t, "builds a cluster twice")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	n := c.node("n1")

@@ -6,8 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // move gives a machine a new address, as happens when a container restarts.
@@ -21,7 +19,6 @@ func (l *lab) move(name string) {
 
 // After the move, the control nodes can find each other only through the node's gossip.
 func TestControlsThatAllMovedAreFoundAgain(t *testing.T) {
-	testenv.Long(t, "waits for gossip timeouts")
 	t.Parallel()
 	controls := []string{"control", "c2", "c3"}
 	l := newLab(t, append(controls, "n1")...)

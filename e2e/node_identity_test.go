@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/control/identity"
 )
 
@@ -41,7 +40,6 @@ func TestNodeWithAnExpiredCertificateForwards(t *testing.T) {
 // TestNodeWithACorruptIdentityForwards checks that the node serves its stored bundle, logs why it cannot
 // connect, and can re-enroll.
 func TestNodeWithACorruptIdentityForwards(t *testing.T) {
-	testenv.Long(t, "restarts a node several times")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")

@@ -15,8 +15,6 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // heldListener calls hold before it returns each connection.
@@ -35,7 +33,6 @@ func (l heldListener) Accept() (net.Conn, error) {
 
 // TestPauseExpiresNoTimeout stops a node for longer than its timeouts, while it waits for peers that are healthy.
 func TestPauseExpiresNoTimeout(t *testing.T) {
-	testenv.Long(t, "pauses a node for several seconds")
 	t.Parallel()
 	const timeout = 10 * time.Second // as for an authentication service
 	c, plain := newCluster(t, "n1"), newBackend(t, "plain")

@@ -5,15 +5,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestClusterRateLimitAppliesAcrossNodes exceeds a limit of 60 requests on three nodes at once, then kills a
 // node. A node that has no reports about a client yet allows its own share, so up to 100 requests pass,
 // compared with 180 without sharing.
 func TestClusterRateLimitAppliesAcrossNodes(t *testing.T) {
-	testenv.Long(t, "waits for three nodes to share a quota")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	b := newBackend(t, "b")

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestReleaseKeyRotation rotates the key under load, while one node is offline and leaders are killed. A node
@@ -16,7 +14,7 @@ import (
 func TestReleaseKeyRotation(t *testing.T) {
 	t.Parallel()
 	old := released(t, "0.1.0")
-	c := newCluster(t, "n1", "n2", "away")
+	c := newFailoverCluster(t, "n1", "n2", "away")
 	c1 := c.control
 	controls := []*daemon{c1, c.addControl("c2", c1), c.addControl("c3", c1)}
 	c.controlsShow("c2", "c3", "control")
@@ -94,7 +92,6 @@ func TestReleaseKeyRotation(t *testing.T) {
 // TestCommandsAfterATheft runs the commands in docs/guides/rotate-keys.md in order. Afterwards nothing stolen from a
 // control node is still in use.
 func TestCommandsAfterATheft(t *testing.T) {
-	testenv.Long(t, "rotates every key")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	c1 := c.control

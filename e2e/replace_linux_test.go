@@ -194,7 +194,6 @@ func awaitEnd(t *testing.T, pid int) {
 // TestReplaceUnderLoad replaces the process four times without interrupting requests, uploads, or busy and
 // idle WebSockets.
 func TestReplaceUnderLoad(t *testing.T) {
-	testenv.Long(t, "replaces a node repeatedly under load")
 	t.Parallel()
 	b := newBackend(t, "b")
 	r := startAlone(t, map[string]string{"config.yaml": route("/", b.port)})
@@ -486,7 +485,6 @@ func TestReplaceWithUnhealthyBackend(t *testing.T) {
 
 // TestReplaceInCluster checks that the control node and the other members see a single node throughout.
 func TestReplaceInCluster(t *testing.T) {
-	testenv.Long(t, "replaces the processes of a cluster")
 	t.Parallel()
 	b := newBackend(t, "b")
 	c := newCluster(t, "other")

@@ -4,14 +4,11 @@ import (
 	"fmt"
 	"net/http"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestControlAndANodeAreKilled kills the control node and then a node under load, and restarts them in
 // reverse order.
 func TestControlAndANodeAreKilled(t *testing.T) {
-	testenv.Long(t, "runs a cluster under load")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	b1, b2 := newBackend(t, "b1"), newBackend(t, "b2")
@@ -90,7 +87,6 @@ server:
 
 // TestRevisionSurvivesAKillRightAfterApply kills the control node as soon as apply returns, four times.
 func TestRevisionSurvivesAKillRightAfterApply(t *testing.T) {
-	testenv.Long(t, "restarts a cluster")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newBackend(t, "b")

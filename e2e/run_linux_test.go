@@ -4,13 +4,10 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestRunLosesNoRequest reloads and upgrades `pyserve run` under load.
 func TestRunLosesNoRequest(t *testing.T) {
-	testenv.Long(t, "replaces the process")
 	t.Parallel()
 	first, second := newBackend(t, "first"), newBackend(t, "second")
 	document := func(port int) string { return route("/", port) + "  rollout: {watch: 0s}\n" }

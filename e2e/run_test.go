@@ -9,7 +9,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/cluster/testenv/pebble"
 )
 
@@ -133,7 +132,6 @@ func TestRunKeepsTheStoredConfig(t *testing.T) {
 }
 
 func TestRunExplainsStartupErrors(t *testing.T) {
-	testenv.Long(t, "starts several processes")
 	t.Parallel()
 	m := newRunDir(t)
 	taken, release := hold(t)
@@ -159,7 +157,6 @@ func TestRunExplainsStartupErrors(t *testing.T) {
 
 // TestRunServesWithoutItsControlNode restarts with a store that cannot be opened.
 func TestRunServesWithoutItsControlNode(t *testing.T) {
-	testenv.Long(t, "starts several processes")
 	t.Parallel()
 	m := newRunDir(t)
 	m.write("config.yaml", responding("one"))
@@ -173,7 +170,6 @@ func TestRunServesWithoutItsControlNode(t *testing.T) {
 }
 
 func TestRunGetsACertificate(t *testing.T) {
-	testenv.Long(t, "builds an ACME server")
 	t.Parallel()
 	m := newRunDir(t)
 	a := pebble.Start(t, pebble.Options{TLSPort: port(m.listen)})

@@ -62,9 +62,8 @@ func TestSafeRefusesPredictedHarm(t *testing.T) {
 
 // TestSafeSurvivesTheLeader kills the leader in each phase of an apply whose backend fails.
 func TestSafeSurvivesTheLeader(t *testing.T) {
-	testenv.Long(t, "it waits for four elections and rollbacks")
 	t.Parallel()
-	c, good := newCluster(t, "n1"), newBackend(t, "good").address()
+	c, good := newFailoverCluster(t, "n1"), newBackend(t, "good").address()
 	controls := []*daemon{c.control, c.addControl("c2", c.control), c.addControl("c3", c.control)}
 	c.controlsShow("c2", "c3", "control")
 	c.mustApply(safeRoutes(good, good, good, good))

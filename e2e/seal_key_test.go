@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 func sealKeysOf(t *testing.T, control *daemon) []string {
@@ -21,9 +19,8 @@ func sealKeysOf(t *testing.T, control *daemon) []string {
 
 // TestSealKeyRotationSurvivesKilledLeaders kills the leader at different points in the rotation, under load.
 func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
-	testenv.Long(t, "kills the leader in several rounds")
 	t.Parallel()
-	c := newCluster(t, "n1")
+	c := newFailoverCluster(t, "n1")
 	c1 := c.control
 	controls := []*daemon{c1, c.addControl("c2", c1), c.addControl("c3", c1)}
 	c.controlsShow("c2", "c3", "control")

@@ -12,7 +12,6 @@ import (
 
 	"github.com/gorilla/websocket"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/node/agent/docker/dockertest"
 )
 
@@ -163,7 +162,6 @@ func container(b *backend) dockertest.Container {
 // TestDockerInCluster uses one node's containers on another node, also after a leader change. Finally it kills Docker and
 // all control nodes, and restarts a node.
 func TestDockerInCluster(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c, docker, a, b := newCluster(t, "n1"), dockertest.Start(t, "1.41"), newBackend(t, "a"), newBackend(t, "b")
 	controls := []*daemon{c.control, c.addControl("c2", c.control), c.addControl("c3", c.control)}

@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/oidctest"
 )
 
@@ -81,7 +80,6 @@ func TestSessions(t *testing.T) {
 }
 
 func TestSessionsSurviveFailures(t *testing.T) {
-	testenv.Long(t, "restarts nodes and control nodes")
 	t.Parallel()
 	provider := oidctest.NewProvider(t, oidctest.Behavior{})
 	c := newCluster(t, "n1", "n2")
@@ -148,7 +146,6 @@ func TestSessionsSurviveFailures(t *testing.T) {
 }
 
 func TestSessionsOfAStandaloneNode(t *testing.T) {
-	testenv.Long(t, "starts several processes")
 	t.Parallel()
 	files := map[string]string{
 		"config.yaml": loginConfig(oidctest.NewProvider(t, oidctest.Behavior{}), "one"), "wiki.secret": oidctest.Secret,

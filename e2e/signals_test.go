@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // problemsAre waits until status --strict reports these problems, each as "kind subject".
@@ -34,7 +32,6 @@ func (c *cluster) problemsAre(flags []string, want ...string) {
 }
 
 func TestStatusAndMaintenanceReportOutages(t *testing.T) {
-	testenv.Long(t, "waits for several outages")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	n, backend := c.nodes[0], newBackend(t, "b1")

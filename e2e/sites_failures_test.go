@@ -12,8 +12,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // objectPath returns the path at which a daemon stores a file's content.
@@ -95,13 +93,13 @@ func TestLostSiteFilesAreFetchedAgain(t *testing.T) {
 }
 
 func TestFollowerWithoutSpaceRelaysSites(t *testing.T) {
-	testenv.Long(t, "runs three control nodes")
 	t.Parallel()
 	c := newCluster(t)
 	unblock := c.blockSites("c2")
 	c2 := c.addControl("c2", c.control)
-	c.addControl("c3", c.control)
+	c3 := c.addControl("c3", c.control)
 	c.controlsShow("c2", "c3", "control")
+	c.elect(c.control, c2, c3)
 	c.startAt(c.addNode("n1"), c2)
 	for version := 1; version <= 2; version++ {
 		buildSite(t, c.dir, version)
@@ -117,7 +115,6 @@ func TestFollowerWithoutSpaceRelaysSites(t *testing.T) {
 
 func TestMovedControlNodesRecoverSitesFromNodes(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t, "it waits for an election and for gossip")
 	c := newCluster(t, "n1")
 	buildSite(t, c.dir, 1)
 	c.mustApply(siteConfig)
@@ -141,11 +138,10 @@ func TestMovedControlNodesRecoverSitesFromNodes(t *testing.T) {
 // TestLeaderChangeAfterSiteUpload kills the leader when the client connects for the Apply call.
 func TestLeaderChangeAfterSiteUpload(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t, "it waits for an election")
 	c := newCluster(t, "n1")
 	c2, c3 := c.addControl("c2", c.control), c.addControl("c3", c.control)
 	c.controlsShow("c2", "c3", "control")
-	c.leads(c.control)
+	c.elect(c.control, c2, c3)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -179,7 +175,6 @@ func TestLeaderChangeAfterSiteUpload(t *testing.T) {
 }
 
 func TestUploadsKeepOtherOwnersRollbacks(t *testing.T) {
-	testenv.Long(t, "uploads many sites")
 	t.Parallel()
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--max-site-storage", "1MiB"}}
 	c.begin()
@@ -210,7 +205,6 @@ func TestUploadsKeepOtherOwnersRollbacks(t *testing.T) {
 }
 
 func TestRestoreAtTheSiteStorageLimit(t *testing.T) {
-	testenv.Long(t, "uploads many sites")
 	t.Parallel()
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--max-site-storage", "1MiB"}}
 	c.begin()

@@ -160,7 +160,6 @@ func TestSiteLifecycle(t *testing.T) {
 
 // TestSiteDeploysBreakNoPage loads pages as a browser behind a round-robin load balancer would.
 func TestSiteDeploysBreakNoPage(t *testing.T) {
-	testenv.Long(t, "deploys repeatedly under load")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	buildSite(t, c.dir, 1)
@@ -218,10 +217,10 @@ func TestSiteDeploysBreakNoPage(t *testing.T) {
 
 func TestSitesSurviveLossOfControlNodes(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t, "it waits for an election and for gossip")
 	c := newCluster(t, "n1", "n2")
 	c2, c3 := c.addControl("c2", c.control), c.addControl("c3", c.control)
 	c.controlsShow("c2", "c3", "control")
+	c.elect(c.control, c2, c3)
 	for version := 1; version <= 2; version++ {
 		buildSite(t, c.dir, version, "video.mp4", noise(1, 3<<20))
 		c.apply(siteConfig, "--control", c2.listen).must(t, 0)
@@ -291,7 +290,6 @@ func TestSitesInBackup(t *testing.T) {
 }
 
 func TestSiteStorageIsBounded(t *testing.T) {
-	testenv.Long(t, "uploads many sites")
 	t.Parallel()
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--max-site-storage", "3MiB"}}
 	c.begin("n1")
@@ -321,7 +319,6 @@ func TestSiteStorageIsBounded(t *testing.T) {
 
 func TestKillDuringSiteUpload(t *testing.T) {
 	t.Parallel()
-	testenv.Long(t, "it uploads 100 MiB three times")
 	for _, victim := range []string{"pyservectl", "control", "n1"} {
 		// On a busy machine, the transfer can end before the kill, which tests nothing.
 		for attempt, missed := 1, true; missed; attempt++ {

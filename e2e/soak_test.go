@@ -39,7 +39,6 @@ const shortSoak = 8 * time.Second
 // It does not run in parallel with other tests, since it measures its processes and would slow the others
 // down.
 func TestSoak(t *testing.T) {
-	testenv.Long(t, "runs a cluster under load")
 	length := shortSoak
 	if text := os.Getenv(soakVariable); text != "" {
 		var err error

@@ -101,6 +101,8 @@ func TestUsageErrors(t *testing.T) {
 		{"nonsense"}, {"node", "--nonsense"}, {"control", "extra"}, {"node", "--log-level", "loud"}, {"control", "--log-format", "xml"},
 		{"node", "--control", "no-port", "--name", "x"}, {"up", "--nodes", "0"}, {"up", "nowhere.yaml"},
 		{"node", "--config", "nowhere.yaml", "--admin", "127.0.0.1:0"},
+		{"control", "--raft-timeout", "0"}, {"control", "--raft-timeout", "400"},
+		{"control", "--raft-timeout", "1m"},
 		{
 			"control", "--name", "x", "--data-dir", filepath.Join(t.TempDir(), "d"),
 			"--listen", "nonsense", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0",

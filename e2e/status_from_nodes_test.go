@@ -5,14 +5,11 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestNodesServeStatusWithoutControl checks that every node answers read-only commands while the control node
 // is down. pyservectl rejects mutating commands without sending them.
 func TestNodesServeStatusWithoutControl(t *testing.T) {
-	testenv.Long(t, "waits for gossip")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	backend := newBackend(t, "b1")

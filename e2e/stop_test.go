@@ -6,8 +6,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestStoppedNodeCompletesItsRequests checks that in-flight requests succeed after SIGTERM.
@@ -57,7 +55,6 @@ func TestStoppedNodeCompletesItsRequests(t *testing.T) {
 // TestStopUnderLoadLosesNoRequest stops a node whose clients reuse their connections. The node announces the
 // close in a response, so no request is lost.
 func TestStopUnderLoadLosesNoRequest(t *testing.T) {
-	testenv.Long(t, "runs a cluster under load")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c.mustApply(route("/", newBackend(t, "b").port))
@@ -121,7 +118,6 @@ func TestControlStopsDuringAWatch(t *testing.T) {
 // TestNodeStopsWithAnOpenTunnel uses a client that ignores the end of the drain. The node must stop anyway
 // and leave gossip gracefully.
 func TestNodeStopsWithAnOpenTunnel(t *testing.T) {
-	testenv.Long(t, "a drain takes 30 s")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	c.mustApply(route("/", newBackend(t, "b").port))

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestNodeServesWithinASecondWithoutControl restarts a node after a stop and after a kill, with the control
@@ -100,7 +98,6 @@ func TestCorruptBundleIsSkipped(t *testing.T) {
 // TestRevisionThatCrashesANodeTwiceIsRejected checks that the node falls back to the previous revision and
 // that status shows the reason. The node retries the revision after a clean restart.
 func TestRevisionThatCrashesANodeTwiceIsRejected(t *testing.T) {
-	testenv.Long(t, "restarts a node several times")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // addTeam creates a team that owns NAME.test, and returns a function that runs pyservectl as its editor.
@@ -146,13 +144,12 @@ func TestTeamsHaveTheirOwnServicesAndCaches(t *testing.T) {
 // TestTeamsApplyWhileTheLeaderIsKilled has each team add one route with each apply. make teams-chaos runs it with ten
 // teams and 100 applies each.
 func TestTeamsApplyWhileTheLeaderIsKilled(t *testing.T) {
-	testenv.Long(t, "restarts control nodes")
 	t.Parallel()
 	teams, applies := 4, 6
 	if os.Getenv("PYSERVE_TEAMS_CHAOS") != "" {
 		teams, applies = 10, 100
 	}
-	c := newCluster(t, "n1")
+	c := newFailoverCluster(t, "n1")
 	controls := []*daemon{c.control, c.addControl("c2", c.control), c.addControl("c3", c.control)}
 	c.controlsShow("c2", "c3", "control")
 	var editors []func(...string) result

@@ -6,14 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 // TestInvalidConfigsAreRejected checks that every problem is reported and that the active revision is
 // unchanged.
 func TestInvalidConfigsAreRejected(t *testing.T) {
-	testenv.Long(t, "runs pyservectl for many configs")
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newBackend(t, "b")

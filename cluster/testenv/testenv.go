@@ -1,6 +1,6 @@
 // Package testenv decides which tests run, based on the test tier and the available tools and releases.
 //
-// "make test" runs with -short and needs only Go. "make test-all" also runs the tests that call [Long]. Such
+// "make test" runs with -short and needs only Go. "make test-long" also runs the tests that call [Long]. Such
 // a test is skipped on a machine that lacks something it needs, but fails if CI=true.
 package testenv
 
@@ -15,7 +15,7 @@ import (
 func Long(t testing.TB, reason string) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("runs only in make test-all: " + reason)
+		t.Skip("runs only in make test-long: " + reason)
 	}
 }
 

@@ -227,6 +227,7 @@ func TestDrainClosesAllConnectionsAtItsDeadline(t *testing.T) {
 }
 
 func TestDrainWithoutConnectionsReturnsAtOnce(t *testing.T) {
+	testenv.Long(t, "has a real time limit")
 	p := Start(t, RootSite())
 	if got := <-drained(p, time.Minute); got.err != nil || got.took > connserver.LastRequests/2 {
 		t.Errorf("Drain returned %v after %v, want nil at once", got.err, got.took)

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/node/downstream/http2conn"
 	"github.com/pyserve/pyserve/node/nodetest"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
@@ -43,6 +44,7 @@ func TestHTTP2TrailersAfterEarlyResponse(t *testing.T) {
 
 // After an early response, the proxy waits at most endTimeout for the end of the upload.
 func TestHTTP2UnfinishedUploadTimesOut(t *testing.T) {
+	testenv.Long(t, "has a real time limit")
 	c := startEarly(t)
 	began := time.Now()
 	c.Open(1, false, Ordinary("POST", "/", "content-length", "5")...)

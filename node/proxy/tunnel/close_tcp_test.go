@@ -63,6 +63,7 @@ func TestCloseOverTCPIsEvenForWebSockets(t *testing.T) {
 }
 
 func TestCloseOverTCPMeetsDeadline(t *testing.T) {
+	testenv.Long(t, "has a real time limit")
 	forEachImplementation(t, func(t *testing.T, newSet func(Options) *Set) {
 		t.Parallel()
 		s := newSet(Options{})

@@ -99,6 +99,7 @@ func TestCloseOfHalfClosedTunnel(t *testing.T) {
 
 // The client disconnects within a frame, so the backend receives no Close frame and will not respond with one.
 func TestNoWaitForSideWithoutCloseFrame(t *testing.T) {
+	testenv.Long(t, "has a real time limit")
 	forEachWebSocket(t, func(t *testing.T, s *Set, j *testTunnel) {
 		up, down := frame(0x82, true, 1000), frame(0x82, false, 1000)
 		j.client.Write(up[:500])
@@ -122,6 +123,7 @@ func TestNoWaitForSideWithoutCloseFrame(t *testing.T) {
 
 // No Close frame may be inserted into other protocols.
 func TestOtherProtocolsAreAborted(t *testing.T) {
+	testenv.Long(t, "waits for real timeouts")
 	forEachImplementation(t, func(t *testing.T, newSet func(Options) *Set) {
 		s := newSet(Options{})
 		client, near := tcpPair(t)

@@ -203,6 +203,7 @@ func (p *epollTunnel) checkTimeoutsAfter(since time.Duration) {
 }
 
 func TestEpollCloseTimeouts(t *testing.T) {
+	testenv.Long(t, "has a real time limit")
 	t.Run("no response", func(t *testing.T) {
 		s := newReactorSet(t)
 		j := startWebSocket(t, s)

@@ -21,6 +21,8 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 func webSocketCheck(path string) *resourcev1.HealthCheck {
@@ -180,6 +182,7 @@ func TestWebSocketProbeTimesOut(t *testing.T) {
 
 // A backend that ignores our Close frame is healthy and delays the probe by at most closeWait.
 func TestConnectionWithoutACloseResponseIsCut(t *testing.T) {
+	testenv.Long(t, "has a real time limit")
 	address := listen(t, upgrades(frames("\x8a\x07"+pingData)))
 	check := webSocketCheck("/")
 	check.Timeout = durationpb.New(time.Hour)
