@@ -20,6 +20,18 @@ jobs:
           go-version: "1.26"
       - run: make test
 
+  # This job has not been seen to pass yet. Once it has, remove continue-on-error.
+  macos:
+    runs-on: macos-latest
+    continue-on-error: true
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+      - run: make test
+
   all:
     runs-on: ubuntu-latest
     timeout-minutes: 60
