@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -17,6 +16,7 @@ import (
 	"github.com/pyserve/pyserve/control/audit"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/longlock"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
@@ -63,7 +63,7 @@ type OutOfService struct {
 	waves     *waves.Tracker
 	journal   *journal.Journal
 	now       func() time.Time
-	draining  sync.Mutex // held from checking a drain until it is stored, so concurrent drains cannot empty a route
+	draining  longlock.Mutex // held from checking a drain until it is stored, so concurrent drains cannot empty a route
 }
 
 // NewOutOfService returns an OutOfService. The backends callback lists all backends with their reported states.

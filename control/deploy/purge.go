@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/longlock"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -31,8 +31,8 @@ const (
 
 // Purges removes cached responses from every node. It is safe for concurrent use.
 type Purges struct {
-	entries *OutOfService // stores and delivers entries
-	mu      sync.Mutex    // held from choosing a sequence number until the purge is stored
+	entries *OutOfService  // stores and delivers entries
+	mu      longlock.Mutex // held from choosing a sequence number until the purge is stored
 }
 
 // NewPurges returns a Purges that uses o to store its entries and deliver them to the nodes.

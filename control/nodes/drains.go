@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/longlock"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -49,7 +49,7 @@ type Drains struct {
 	// CloseTimeout is the time Start waits for the final report after the deadline. Zero means 10 s.
 	CloseTimeout time.Duration
 
-	mu    sync.Mutex           // makes checking the limit and starting a drain atomic
+	mu    longlock.Mutex       // makes checking the limit and starting a drain atomic
 	begun map[string]time.Time // drains started here that nodes may not have reported yet
 }
 

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/control/audit"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/longlock"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
@@ -55,7 +55,7 @@ type Registry struct {
 	journal    *journal.Journal
 	streams    identity.Sessions
 
-	mu sync.Mutex // serializes read-modify-write updates of node records
+	mu longlock.Mutex // serializes read-modify-write updates of node records
 }
 
 // NewRegistry returns a Registry. The caller must run RunAbsences and RunDepartures.

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/pyserve/pyserve/control/longlock"
 )
 
 // Replica is this control node's copy of the replicated log. It runs Raft, appends commands and reports
@@ -28,7 +30,7 @@ type Replica struct {
 	id         string // raft server ID
 	joining    bool   // the log was empty at startup; the leader fills it
 
-	membershipMu sync.Mutex // serializes Admit, which may replace engine, with Close; acquire before mu
+	membershipMu longlock.Mutex // serializes Admit, which may replace engine, with Close; acquire before mu
 
 	mu      sync.Mutex     // guards closed, engine and resumed; writes.Add only while not closed
 	closed  bool           // whether new writes are rejected

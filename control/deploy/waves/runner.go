@@ -15,6 +15,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/deploy/evidence"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/longlock"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/teams"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -26,7 +27,7 @@ type Runner struct {
 	*Tracker
 	options Options
 
-	changing sync.Mutex // held while a step is decided and stored; guards the fields below
+	changing longlock.Mutex // held while a step is decided and stored; guards the fields below
 	// rolloutID identifies the rollout to which the processes, compare, compared and served fields apply.
 	rolloutID []byte
 	processes processes
