@@ -95,6 +95,11 @@ func run(m *testing.M) (code int) {
 }
 
 func build(dir string) error {
+	if built := os.Getenv(programsVariable); built != "" {
+		programs = binaries{filepath.Join(built, "pyserve"), filepath.Join(built, "pyservectl")}
+		return nil
+	}
+
 	var err error
 	if os.Getenv("PYSERVE_E2E_RACE") == "1" {
 		// The detector needs cgo and a C compiler.

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // doorbell is a backend that counts connections and closes them.
@@ -18,9 +16,7 @@ type doorbell struct {
 	rung     atomic.Int64
 }
 
-func newDoorbell(t *testing.T) *doorbell {
-	t.Helper()
-	l := porttest.Listen(t) // must refuse connections once it is closed
+func newDoorbell(t *testing.T, l net.Listener) *doorbell {
 	d := &doorbell{listener: l}
 	ended := make(chan struct{})
 	go func() {
@@ -40,8 +36,6 @@ func newDoorbell(t *testing.T) *doorbell {
 	})
 	return d
 }
-
-func (d *doorbell) port() int { return d.listener.Addr().(*net.TCPAddr).Port }
 
 type whyRow struct {
 	State     string   `json:"state"`
@@ -83,18 +77,21 @@ func (w whyRow) counted(state string) (n int) {
 // every node reports the majority's decision.
 func TestThreeOfFiveNodesProbeABackend(t *testing.T) {
 	t.Parallel()
+	withRemoteListener(t, func(l net.Listener) { checkMajority(t, newDoorbell(t, l)) })
+}
+
+func checkMajority(t *testing.T, bell *doorbell) {
 	c := newCluster(t, "n1", "n2", "n3", "n4", "n5")
-	bell := newDoorbell(t)
 	const interval = 500 * time.Millisecond
 	c.mustApply(fmt.Sprintf(`server:
   reverse_proxy:
     - path: /
-      host: 127.0.0.1
+      host: %s
       port: %d
       health_check: {type: tcp, interval: %s, timeout: 400ms, healthy_threshold: 2, unhealthy_threshold: 3}
       load_balancing: {panic_percent: 0}
-`, bell.port(), interval))
-	address := local(bell.port())
+`, remoteHost, remotePort, interval))
+	address := remoteAddress
 	for _, n := range c.nodes {
 		eventually(t, n.name+" follows the majority", func() string {
 			if w := c.why(n.name, address); w.State != "healthy" || w.DecidedBy != "majority" ||

@@ -15,21 +15,28 @@ import (
 // request.
 func TestEjectionIsSharedWithOtherNodes(t *testing.T) {
 	t.Parallel()
+	withRemoteListener(t, func(l net.Listener) { checkSharedEjection(t, l) })
+}
+
+func checkSharedEjection(t *testing.T, l net.Listener) {
 	c := newCluster(t, "n1", "n2", "n3")
 	var requests atomic.Int64
-	bad := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	bad := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		requests.Add(1)
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}))
+	bad.Listener.Close()
+	bad.Listener = l
+	bad.Start()
 	t.Cleanup(bad.Close)
 	address, good := bad.Listener.Addr().String(), newBackend(t, "good")
 	c.mustApply(fmt.Sprintf(`server:
   reverse_proxy:
     - path: /
-      backends: [{host: 127.0.0.1, port: %d}, {host: 127.0.0.1, port: %d}]
+      backends: [{host: %s, port: %d}, {host: 127.0.0.1, port: %d}]
       health_check: {type: none}
       outlier_detection: {consecutive_failures: 5, base_ejection_time: 1h, max_ejection_time: 1h}
-`, bad.Listener.Addr().(*net.TCPAddr).Port, good.port))
+`, remoteHost, remotePort, good.port))
 	for _, n := range c.nodes[:2] {
 		client := newClient(t, nil, false)
 		before := requests.Load()

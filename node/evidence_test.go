@@ -57,8 +57,8 @@ func TestEvidenceHasAnEntryForEachHealthCheckOfAnAddress(t *testing.T) {
 
 // The votes of other nodes decide the verdict, and are shown with it.
 func TestEvidenceHasTheVotesOfOtherNodes(t *testing.T) {
-	n := newNode(t, Options{Name: "n9"})
-	b := nodetest.NewBuild().Route("/a", 3001)
+	n := newNode(t, Options{Name: "n9", dialContext: dialLoopback})
+	b := onAnotherMachine(nodetest.NewBuild().Route("/a", 3001))
 	b.Pools["/a"].HealthCheck = &resourcev1.HealthCheck{
 		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP, Interval: durationpb.New(time.Hour), UnhealthyThreshold: 100,
 	}
@@ -76,7 +76,7 @@ func TestEvidenceHasTheVotesOfOtherNodes(t *testing.T) {
 		}
 	}
 	testenv.Eventually(t, "the verdict of the majority", func() bool {
-		e := n.Evidence("127.0.0.1:3001").GetEvidence()
+		e := n.Evidence("192.0.2.1:3001").GetEvidence()
 		return len(e) == 1 && e[0].GetDecidedBy() == "majority" && len(e[0].GetVotes()) >= 3 && e[0].GetVotes()[0].GetCounted() &&
 			e[0].GetVotes()[0].GetReason() == "gone fishing" &&
 			e[0].GetStatus().GetState() == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY &&

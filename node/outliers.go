@@ -142,7 +142,7 @@ func (o *outliers) ejected(name string, g *detectedPool, b *upstream.Backend) {
 	}
 	o.logger.Info("backend is ejected", "pool", name, "backend", b.Address(), "endpoint", b.Endpoint(),
 		"reason", e.Reason, "until", e.Until)
-	if e.Publishable && b.Spec().Socket == "" {
+	if e.Publishable && !b.IsPerNode() {
 		o.prober.PublishEjection(poolBackend{name, b.Identity()}.key(), e.Reason, time.Until(e.Until))
 	}
 	o.changed()
@@ -226,7 +226,7 @@ func (o *outliers) update() (next time.Time) {
 // applyRemote applies other nodes' ejections of one backend. The caller holds mu.
 func (o *outliers) applyRemote(a poolBackend) {
 	g := o.detectors[a.pool]
-	if g == nil || g.backends[a.backend] == nil {
+	if g == nil || g.backends[a.backend] == nil || g.backends[a.backend].IsPerNode() { // older nodes publish these
 		return
 	}
 	nodes, until := o.prober.RemoteEjections(a.key())

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bufio"
+	"context"
 	"io"
 	"net"
 	"net/http"
@@ -17,6 +18,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/upstream/health"
+	"github.com/pyserve/pyserve/node/upstream/vote"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -210,7 +212,7 @@ func newCluster(t *testing.T, names ...string) []*Node {
 	nodes := make([]*Node, len(names))
 	deliveries := make(chan func(), 1024)
 	for i, name := range names {
-		nodes[i] = newNode(t, Options{Name: name, PublishVotes: func(message []byte) string {
+		nodes[i] = newNode(t, Options{Name: name, dialContext: dialLoopback, PublishVotes: func(message []byte) string {
 			deliveries <- func() {
 				for _, other := range nodes {
 					if other != nodes[i] {
@@ -238,11 +240,50 @@ func newCluster(t *testing.T, names ...string) []*Node {
 	return nodes
 }
 
+// onAnotherMachine gives the backends an address whose health nodes share. It needs dialLoopback.
+func onAnotherMachine(b *nodetest.Build) *nodetest.Build {
+	for _, pool := range b.Pools {
+		for _, backend := range pool.Backends {
+			backend.Host = "192.0.2.1"
+		}
+	}
+	return b
+}
+
+func dialLoopback(ctx context.Context, network, address string) (net.Conn, error) {
+	_, port, _ := net.SplitHostPort(address)
+	return new(net.Dialer).DialContext(ctx, network, "127.0.0.1:"+port)
+}
+
+func TestEjectionOfALoopbackBackendIsNotPublished(t *testing.T) {
+	nodes := newCluster(t, "a", "b", "c")
+	local, remote := newStatusBackend(t, http.StatusServiceUnavailable), newStatusBackend(t, http.StatusServiceUnavailable)
+	good := newStatusBackend(t, http.StatusOK)
+	var keys []vote.Key
+	for i, b := range []*nodetest.Build{
+		outlierBuild(time.Hour, local, good), onAnotherMachine(outlierBuild(time.Hour, remote, good)),
+	} {
+		apply(t, nodes[0], uint64(i+1), b)
+		for len(ejected(nodes[0])) == 0 {
+			get(t, nodes[0])
+		}
+		keys = append(keys, poolBackend{"/", nodeBackend(nodes[0], []*statusBackend{local, remote}[i])}.key())
+	}
+
+	testenv.Eventually(t, "the later ejection arrives", func() bool {
+		by, _ := nodes[1].prober.RemoteEjections(keys[1])
+		return by == 1
+	})
+	if by, _ := nodes[1].prober.RemoteEjections(keys[0]); by != 0 {
+		t.Errorf("%d nodes have published the ejection of the loopback backend", by)
+	}
+}
+
 func TestNodesShareEjections(t *testing.T) {
 	nodes := newCluster(t, "a", "b", "c")
 	bad, good := newStatusBackend(t, http.StatusServiceUnavailable), newStatusBackend(t, http.StatusOK)
 	for _, n := range nodes {
-		apply(t, n, 1, outlierBuild(time.Hour, bad, good))
+		apply(t, n, 1, onAnotherMachine(outlierBuild(time.Hour, bad, good)))
 	}
 	for len(ejected(nodes[0])) == 0 {
 		get(t, nodes[0])

@@ -55,7 +55,8 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 			return nil
 		}
 	}
-	if p != nil && !p.Acquire() {
+	// The budget protects backends from load, and a request that was never sent has caused none.
+	if sent := f == nil || !f.unsent; sent && p != nil && !p.Acquire() {
 		fw.telemetry.counts(fw.req.route).RetryDenied(fw.client.shard)
 		return nil
 	}

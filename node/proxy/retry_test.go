@@ -569,3 +569,23 @@ func TestRetryBudgetLimitsTheLoadOfAnOutage(t *testing.T) {
 		})
 	}
 }
+
+func TestRetryOfAnUnsentRequestNeedsNoBudget(t *testing.T) {
+	good := Backend(t, func(http.ResponseWriter, *http.Request) {})
+	r := budgeted(1)
+	p := Start(t, again(r, RootSite(ClosedPort(t), PortOf(good))))
+	exhausted := retry.New(r, 2000*time.Hour)
+	for exhausted.Acquire() {
+	}
+	route, _, _ := p.Table.Routes.Lookup(nil, []byte("/"), nil)
+	route.SetRetries(exhausted)
+
+	for range 6 {
+		if res, _ := send(t, p, "GET", ""); res.StatusCode != 200 {
+			t.Errorf("status = %s, want 200", res.Status)
+		}
+	}
+	if n := Metric(t, p, "pyserve_retries_total", "route", "/"); n == 0 {
+		t.Error("no request went to the closed port first")
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"syscall"
 )
@@ -28,6 +29,14 @@ func (b *Backend) Identity() (id [16]byte) {
 	}
 	copy(id[:], h.Sum(nil))
 	return id
+}
+
+// IsPerNode reports whether the backend's address means a different server on each node: a Unix socket, or a
+// loopback or link-local address. Nodes share no observations of such a backend.
+func (b *Backend) IsPerNode() bool {
+	address, _ := netip.ParseAddrPort(b.Endpoint())
+	ip := address.Addr().Unmap()
+	return b.spec.Socket != "" || ip.IsLoopback() || ip.IsLinkLocalUnicast() || ip.IsUnspecified()
 }
 
 // Avoid sets whether pools prefer other backends over b. It is meant for failures seen only by this node and is

@@ -1,11 +1,14 @@
 package upstream
 
 import (
+	"log/slog"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 const (
@@ -61,6 +64,7 @@ func (s *sweeper) run(backends func(to []*Backend) []*Backend) {
 	ticker := time.NewTicker(s.interval)
 	defer ticker.Stop()
 	var all []*Backend
+	var aborted time.Duration // when abortUnresponsive last ran
 	for {
 		select {
 		case <-s.stopping:
@@ -77,7 +81,39 @@ func (s *sweeper) run(backends func(to []*Backend) []*Backend) {
 			b.expireShared(int64(s.idleLimit(now)))
 			b.allowTrial(now)
 		}
+		if now-aborted >= abortInterval {
+			aborted = now
+			abortUnresponsive(all)
+		}
 		clear(all) // do not retain released backends
+	}
+}
+
+// abortInterval is the interval between calls of abortUnresponsive.
+const abortInterval = 5 * time.Second
+
+// abortUnresponsive ends the connections to unhealthy backends whose machine is gone. Connections that are
+// still acknowledged stay open, because a backend may fail its check on purpose while it finishes its work.
+func abortUnresponsive(backends []*Backend) {
+	peers := map[netip.AddrPort]bool{}
+	var logger *slog.Logger
+	for _, b := range backends {
+		if b.Verdict().State != Unhealthy || b.ownCounters().Open == 0 {
+			continue
+		}
+		if address, err := netip.ParseAddrPort(b.Endpoint()); err == nil {
+			peers[netip.AddrPortFrom(address.Addr().Unmap().WithZone(""), address.Port())] = true
+			logger = b.registry.options.Logger
+		}
+	}
+	if len(peers) == 0 {
+		return
+	}
+
+	if n, err := socket.AbortUnresponsive(peers); err != nil {
+		logger.Warn("cannot check the connections to unhealthy backends", "error", err)
+	} else if n > 0 {
+		logger.Warn("closed connections to unhealthy backends that no longer respond", "connections", n)
 	}
 }
 

@@ -1,7 +1,8 @@
 // Package retry decides whether a request may be retried, and limits a route's retries to a percentage of its
 // requests. Selecting the next backend and buffering the request body are left to the caller.
 //
-// For each request, call AddRequest once, Allows after each attempt, and Acquire before each retry.
+// For each request, call AddRequest once, Allows after each attempt, and Acquire before each retry of a
+// request that was sent.
 package retry
 
 import (

@@ -324,7 +324,7 @@ func (p *Prober) stopRepeating(w *watch) {
 
 // setLatest records w's latest probe result. The caller holds mu.
 func (p *Prober) setLatest(w *watch, r result) {
-	if w.local { // Unix socket results do not reflect network health
+	if w.local { // these results do not reflect network health
 		w.latest = r
 		return
 	}

@@ -72,19 +72,34 @@ func TestAllNodesDetectAKilledBackendInTime(t *testing.T) {
 }
 
 // Each prober in turn, and then a node that does not probe, cannot reach the backend.
-func TestOneNodeThatCannotReachABackendDoesNotMakeItUnhealthy(t *testing.T) {
+func TestNodeThatCannotReachABackendAloneStopsUsingIt(t *testing.T) {
 	inFleet(t, 1, 10, []string{backend}, func(fl *fleet) {
 		wait(time.Minute)
-		for _, cut := range fl.rank()[:4] {
+		for _, cut := range fl.rank()[:3] {
 			fl.network(func(node, _ string) bool { return node != cut })
 			wait(2 * time.Minute)
+			if downs := fl.downs(); len(downs) != 1 || len(downs[cut]) != 1 {
+				t.Errorf("unhealthy at %v, want once at %s only", downs, cut)
+			}
+
 			fl.network(everywhere)
 			wait(time.Minute)
-		}
-		for name, downs := range fl.downs() {
-			t.Errorf("%s found the backend unhealthy %d times", name, len(downs))
+			fl.all("after the repair", upstream.Healthy)
 		}
 	})
+}
+
+func TestLocalAddressesAreNotVotedOn(t *testing.T) {
+	for _, address := range []string{"127.0.0.1", "::1", "169.254.0.7", "fe80::1"} {
+		inFleet(t, 1, 5, []string{address}, func(fl *fleet) {
+			wait(time.Minute)
+			fl.network(func(node, _ string) bool { return node == "n0" })
+			wait(time.Minute)
+			if downs := fl.downs(); len(downs) != 4 || downs["n0"] != nil {
+				t.Errorf("%s is unhealthy at %v, want all nodes but n0", address, downs)
+			}
+		})
+	}
 }
 
 // Nodes without file descriptors do not count towards a majority.
@@ -287,7 +302,9 @@ func TestNodeWhoseProbesAllFailDistrustsItself(t *testing.T) {
 		if unsure < 2 {
 			t.Errorf("n0 is unsure of %d backends", unsure)
 		}
-		fl.all("one node is blind", upstream.Healthy)
+		if downs := fl.downs(); len(downs) != 1 || downs["n0"] == nil {
+			t.Errorf("backends are unhealthy at %v, want only at n0", downs)
+		}
 		// With n0 unsure, the two other probers are the quorum.
 		fl.network(func(node, address string) bool { return node != "n0" && address != "10.0.0.1:80" })
 		wait(16 * time.Second)
@@ -295,7 +312,7 @@ func TestNodeWhoseProbesAllFailDistrustsItself(t *testing.T) {
 			if v := n.backends[0].Verdict(); v.State != upstream.Unhealthy {
 				t.Errorf("%s has the verdict %v on a failed backend", name, v.State)
 			}
-			if v := n.backends[1].Verdict(); v.State != upstream.Healthy {
+			if v := n.backends[1].Verdict(); v.State != upstream.Healthy && name != "n0" {
 				t.Errorf("%s has the verdict %v on a working backend", name, v.State)
 			}
 		}

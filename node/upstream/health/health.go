@@ -3,7 +3,8 @@
 // and expect), HTTP (expect a status), gRPC (call the health service) or WebSocket (ping).
 //
 // In a cluster, three nodes probe each backend and publish votes, and all nodes follow the majority; see
-// package vote. A node that is alone or receives no votes relies on its own probes. A node that fails to
+// package vote. A node relies on its own probes if they fail, if it is alone or receives no votes, and if
+// the address is local to each node. A node that fails to
 // connect for a request immediately avoids that backend, without affecting other nodes.
 //
 // Use a Prober's Watch, Unwatch, Failed and Served as the Added, Removed, Failed and Served hooks of

@@ -18,8 +18,8 @@ const (
 	NoCheck
 	// Majority means that a quorum of probers agrees.
 	Majority
-	// OwnProbes means that the verdict is based on local probes, because the cluster is too small or has
-	// lacked a quorum beyond the grace period.
+	// OwnProbes means that the verdict is based on local probes, because they fail, or because the cluster is
+	// too small or has lacked a quorum beyond the grace period.
 	OwnProbes
 	// Kept means that the previous verdict is retained because there is no quorum.
 	Kept
@@ -163,6 +163,8 @@ func (s *probeState) decide(in inputs) {
 	switch {
 	case in.alone():
 		s.setVerdict(in.own, OwnProbes, in.now)
+	case in.own.State == upstream.Unhealthy && in.count.State != vote.Unhealthy:
+		s.setVerdict(in.own, OwnProbes, in.now) // the others may reach a backend that this node cannot
 	case in.count.State == vote.Healthy:
 		s.setVerdict(upstream.Verdict{State: upstream.Healthy, Reason: in.count.Reason}, Majority, in.now)
 	case in.count.State == vote.Unhealthy:

@@ -29,7 +29,7 @@ const (
 // watch is the state of a watched backend.
 type watch struct {
 	backend  *upstream.Backend
-	local    bool // a Unix socket, which only this node can probe
+	local    bool // see [upstream.Backend.IsPerNode]
 	key      vote.Key
 	interval time.Duration
 
@@ -59,7 +59,7 @@ type publishedVote struct {
 
 // startWatch starts watching b. The caller holds p.mu.
 func (p *Prober) startWatch(b *upstream.Backend) *watch {
-	w := &watch{backend: b, local: b.Spec().Socket != "", key: b.Identity(), interval: intervalOf(b), verdict: b.Verdict()}
+	w := &watch{backend: b, local: b.IsPerNode(), key: b.Identity(), interval: intervalOf(b), verdict: b.Verdict()}
 	t := &watchLoop{
 		watch: w, target: newTarget(b), state: probeState{interval: w.interval, verdict: w.verdict, eager: b.Spec().TCP},
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 
 	"github.com/pyserve/pyserve/node/wire/batch"
 )
@@ -63,3 +64,6 @@ func (c *Conn) ReadAtLeast(b []byte, least int) (int, error) {
 
 // WriteMore is the same as Write.
 func (c *Conn) WriteMore(b []byte) (int, error) { return c.Write(b) }
+
+// AbortUnresponsive does nothing on this system, where such connections end when TCP times out.
+func AbortUnresponsive(map[netip.AddrPort]bool) (aborted int, err error) { return 0, nil }
