@@ -70,6 +70,7 @@ type Cluster struct {
 	sendsFields bool
 	roster      *state.Roster
 	peers       *peerList
+	unreachable []string // see probeLoop
 
 	messages *messageLog
 	verifier *verifier
@@ -107,6 +108,9 @@ func (c *Cluster) run(ctx context.Context, g *gossip.Gossip) {
 	c.loops.Go(func() { c.watchMembers(ctx, g) })
 	c.loops.Go(func() { c.announceLoop(ctx, g) })
 	c.loops.Go(func() { c.savePeersLoop(ctx) })
+	if c.options.ProbeMembers {
+		c.loops.Go(func() { c.probeLoop(ctx, g) })
+	}
 	c.loops.Go(func() { c.rejoinLoop(ctx, g, rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))) })
 }
 

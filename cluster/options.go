@@ -51,6 +51,8 @@ type Options struct {
 	// JoinDelay is the maximum time the first join waits for SetSeeds, because newer gossip keys may arrive with
 	// the seeds.
 	JoinDelay time.Duration
+	// ProbeMembers enables the direct probes behind [Cluster.Unreachable].
+	ProbeMembers bool
 	// Receive is called once for each published message, from a single goroutine. If Receive is slow, the oldest
 	// queued messages are dropped. If it is nil, messages are only relayed.
 	Receive func(Message)

@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/sites"
+	"github.com/pyserve/pyserve/control/standby"
 	"github.com/pyserve/pyserve/control/status"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/traffic"
@@ -28,14 +29,20 @@ func (c *Control) assemble(started time.Time) {
 
 	ro := c.replicationOptions(c.store)
 	ro.Fleet = c.fleet
+	ro.Journal = c.Journal
 	c.Leadership = replication.NewLeadership(ro)
 	c.announcer = replication.NewAnnouncer(ro)
 	c.rolloutLock = replication.NewLock(c.Leadership)
 	c.Replicas = replication.NewReplicas(ro, c.Leadership, c.announcer)
 
+	c.Standby = standby.New(standby.Options{
+		Store: c.store, Peers: o.Replication.Peers, Endpoint: o.Endpoint, Dial: o.Dial, Logger: o.Logger,
+		Unclaimed: func() ([]string, error) { return c.dnsPublisher.Unclaimed() },
+	})
+
 	no := nodes.Options{
 		Store: c.store, Fleet: c.fleet, Leadership: c.Leadership, Journal: c.Journal, Members: o.Members,
-		Started: started, ForgetAfter: o.ForgetAfter, Logger: o.Logger, Now: o.Now,
+		Admit: c.Standby.Admit, Started: started, ForgetAfter: o.ForgetAfter, Logger: o.Logger, Now: o.Now,
 	}
 	c.presence = nodes.NewPresence(no)
 	c.Commands = nodes.NewCommands(no)
@@ -55,10 +62,12 @@ func (c *Control) assemble(started time.Time) {
 		store: c.store, ca: c.ca, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes,
 		outOfService: c.OutOfService, caRotation: c.CARotation, admin: c.admin, lock: c.rolloutLock,
 		sites: c.Sites, dataDir: o.DataDir, logger: o.Logger, watchTeams: c.watchTeams, rollouts: c.Rollouts,
+		standby: c.Standby,
 	}
 	c.Queries = status.NewQueries(c.fleet, c.Commands, c.Revisions, c.Waves.Tracker)
 	c.Status = status.New(status.Options{
 		Name: o.Name, Store: c.store, Fleet: c.fleet, Leadership: c.Leadership, Announcer: c.announcer, Presence: c.presence,
+		Peers:     o.Replication.Peers,
 		Revisions: c.Revisions, Waves: c.Waves, Members: o.Members, Controls: o.Controls,
 		Notes: func() []string { return append(c.certNotes(), c.Catalog.Notes()...) }, StaleSources: c.Catalog.Stale,
 		ClusterName: c.ClusterName.Get, Problems: c.monitor.Latest,
@@ -150,6 +159,7 @@ func (c *Control) assembleAccess() {
 		DataDir: o.DataDir, Name: o.Name, Store: c.store, Fleet: c.fleet, CA: c.ca, Leadership: c.Leadership,
 		Lock: c.rolloutLock, Presence: c.presence, Journal: c.Journal,
 		PresharedToken: o.PresharedToken, FirstStart: func() bool { return hasMarker(o, firstStartFile) },
+		IsCopy:     func() bool { return c.Standby.CopyReason() != "" },
 		GossipKeys: o.GossipKeys, GossipIssuers: o.GossipIssuers, Logger: o.Logger, Now: o.Now,
 	}
 	c.Tokens = access.NewTokens(ao)
@@ -176,7 +186,7 @@ func (c *Control) certsOptions() certs.Options {
 	o := c.options
 	co := certs.Options{
 		Store: c.store, Fleet: c.fleet, Presence: c.presence, Revisions: c.Revisions, Journal: c.Journal,
-		Members: o.Members, Version: o.Version, Logger: o.Logger, Now: o.Now,
+		Standby: c.Standby.Active, Members: o.Members, Version: o.Version, Logger: o.Logger, Now: o.Now,
 	}
 	if o.DNSHook != nil { // a nil *Hook would be a non-nil Provider
 		co.DNSHook = o.DNSHook

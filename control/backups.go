@@ -24,6 +24,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/sites"
+	"github.com/pyserve/pyserve/control/standby"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -47,6 +48,7 @@ type Backups struct {
 	admin        *access.AdminContext
 	lock         *replication.Lock
 	sites        *sites.Manager
+	standby      *standby.Standby
 	dataDir      string
 	logger       *slog.Logger
 	watchTeams   func() (reconcile func(ctx context.Context, historyLost bool) error, err error)
@@ -105,7 +107,7 @@ func (b *Backups) Read(
 			AuditEntries: uint32(r.AuditEntries),
 			RevokedNodes: abbreviateNames(r.RevokedNodes), RevokedTokens: abbreviateNames(r.RevokedTokens),
 		},
-		Warnings: b.warnings(r),
+		Warnings: b.warnings(r), CanTest: b.standby.CanTest(),
 	}
 	if r.Info.Revision > 0 {
 		plan.Digest = r.Info.Digest
@@ -180,6 +182,15 @@ func (b *Backups) hasNewerCA(r *store.Restoration) bool {
 // Restore merges a backup into the store and activates its revision in a new epoch, so that all nodes accept
 // it.
 func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv1.RestoreResult, error) {
+	return b.restore(ctx, r, false)
+}
+
+// RestoreCopy is like Restore, but the result leaves the original cluster alone; see package standby.
+func (b *Backups) RestoreCopy(ctx context.Context, r *store.Restoration) (*operatorv1.RestoreResult, error) {
+	return b.restore(ctx, r, true)
+}
+
+func (b *Backups) restore(ctx context.Context, r *store.Restoration, test bool) (*operatorv1.RestoreResult, error) {
 	release, err := b.lock.Acquire(ctx)
 	if err != nil {
 		return nil, err
@@ -200,6 +211,9 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	if err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
+	if err := b.standby.Begin(ctx, r, test); err != nil {
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
 	warnings := b.warnings(r)
 	r.MergeService = func(current, saved []byte) ([]byte, error) { return catalog.MergeEntries(current, saved, time.Now()) }
 	r.UseCAs = r.HistoryLost && b.hasNewerCA(r)
@@ -217,7 +231,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	if err := b.outOfService.ReleaseNames(ctx, renamed); err != nil {
 		b.logger.Warn("route inherits maintenance mode from a renamed route", "error", err)
 	}
-	result := &operatorv1.RestoreResult{Epoch: epoch}
+	result := &operatorv1.RestoreResult{Epoch: epoch, CopyReason: b.standby.CopyReason()}
 	if active := b.store.Active(); active != nil {
 		result.Revision, result.Digest = active.Number, active.Digest.String()
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/status"
 
+	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/access"
@@ -42,6 +43,7 @@ import (
 	"github.com/pyserve/pyserve/control/problems"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/sites"
+	"github.com/pyserve/pyserve/control/standby"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/traffic"
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
@@ -104,6 +106,8 @@ type Options struct {
 	ForgetAfter time.Duration
 	// MaxSiteBytes limits the disk space used by uploaded sites. Zero means [sites.DefaultMaxBytes].
 	MaxSiteBytes int64
+	// Dial connects to the addresses in DNS records after a restore. If nil, [dialer.Dial] is used.
+	Dial dialer.Func
 	// Logger is required.
 	Logger *slog.Logger
 	// Now is the clock. If nil, time.Now is used.
@@ -138,7 +142,8 @@ type Control struct {
 	Waves     *waves.Runner     // wave rollouts
 	Revisions *deploy.Revisions // history, config files, diff
 	Backups   *Backups
-	Sites     *sites.Manager // uploaded site files
+	Standby   *standby.Standby // whether a restored cluster is in charge
+	Sites     *sites.Manager   // uploaded site files
 
 	ClusterName *deploy.ClusterName
 	Teams       *deploy.Teams
@@ -199,6 +204,9 @@ func New(o Options) (*Control, error) {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
+	if o.Dial == nil {
+		o.Dial = dialer.Dial
+	}
 	o.instance = rand.Text()
 	if o.ForgetAfter == 0 {
 		o.ForgetAfter = time.Hour
@@ -226,7 +234,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.fleet = fleet.New(fleet.Options{
 		Logger: o.Logger, Now: o.Now, Welcome: c.welcome, Journal: c.Journal,
 		CommandVersion: c.store.Replica.CommandVersion(), Replaceable: c.replaceable, Host: host, Relayed: o.Managed != nil,
-		Sites: func() *sitev1.SiteReport { return c.Sites.Report() },
+		Sites: func() *sitev1.SiteReport { return c.Sites.Report() }, DiskError: c.store.Replica.DiskError,
 	})
 	c.assemble(started)
 	if m := o.Managed; m != nil { // first, because nodes remove the entries that the store lacks
@@ -256,6 +264,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.loops.Go(func() { c.GossipKeys.Run(loops) })
 	c.loops.Go(func() { c.ReleaseKeys.Run(loops) })
 	c.loops.Go(func() { c.SealKeys.Run(loops) })
+	c.loops.Go(func() { c.Standby.Run(loops) })
 	c.loops.Go(func() { c.dnsPublisher.Run(loops) })
 	c.loops.Go(func() { c.Certificates.Run(loops) })
 	c.loops.Go(func() { c.Issuer.Run(loops) })
@@ -270,6 +279,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	if o.Replication.Peers != nil {
 		c.loops.Go(func() { c.Replicas.FollowLeader(loops) })
 		c.loops.Go(func() { c.announcer.Run(loops) })
+		c.loops.Go(func() { c.Membership.RunReplacements(loops) })
 	}
 	if err := c.prepareDataDir(ctx); err != nil {
 		return err
@@ -328,7 +338,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 			}
 		case <-ticker.C:
 			c.Audit.SummarizeRefusals(ctx)
-			c.Nodes.EndStreamsIfStalled()
+			c.Nodes.ReleaseNodes()
 			c.epochs.FixFutureEpoch(ctx)
 		case <-ctx.Done():
 			return

@@ -28,7 +28,7 @@ func (c *Control) Gossip() (GossipIdentity, error) {
 	}
 	issuers, voucher, err := c.ReleaseKeys.IssueVoucher(signer.Public())
 	return GossipIdentity{
-		ClusterID: c.ca.ClusterID(), Keys: c.ca.GossipKeys(), Signer: signer, Voucher: voucher, Issuers: issuers,
+		ClusterID: c.ca.ClusterID(), Keys: c.fleet.GossipKeys(), Signer: signer, Voucher: voucher, Issuers: issuers,
 	}, err
 }
 

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
@@ -119,10 +118,15 @@ func requestJoin(ctx context.Context, o Options, join JoinFunc, admitted func() 
 	if err != nil {
 		return "", err
 	}
-	response, err := join(ctx, &fleetv1.JoinRequest{
+	m := &fleetv1.JoinRequest{
 		Name: o.Name, RaftAddress: o.Replication.Address, Endpoint: o.Endpoint, Version: o.Version, RequestId: request[:],
 		CommandVersion: store.CommandVersion,
-	})
+	}
+	if b := o.Replication.Bootstrap; b != nil {
+		m.Expect = uint32(b.Expect())
+	}
+
+	response, err := join(ctx, m)
 	if err == nil {
 		err = admitted()
 	}
@@ -158,33 +162,27 @@ func joinRequestID(marker string) (store.RequestID, error) {
 
 func storeDir(o Options) string { return filepath.Join(o.DataDir, "store") }
 
-// storeNetwork returns the raft transport, or nil without replication. peerTLS is called lazily, because the
-// store opens before the identity.
-func storeNetwork(r Replication, peerTLS func() (server, client *tls.Config, err error)) *store.Network {
+// storeNetwork returns the raft transport, or nil without replication. The TLS configs are created
+// when raft listens, because they need the identity and the server ID.
+func (c *Control) storeNetwork() *store.Network {
+	r := c.options.Replication
 	if r.Network == nil || r.Address == "" {
 		return nil
 	}
-	open := sync.OnceValues(func() (*store.Network, error) {
-		server, client, err := peerTLS()
-		if err != nil {
-			return nil, err
-		}
-		return r.Network(server, client), nil
-	})
+
+	var network *store.Network
 	return &store.Network{
-		Listen: func() (net.Listener, error) {
-			n, err := open()
+		Listen: func(id string) (net.Listener, error) {
+			c.ca.SetServerID(id)
+			server, client, err := c.ca.PeerTLS(c.options.Name)
 			if err != nil {
 				return nil, err
 			}
-			return n.Listen()
+			network = r.Network(server, client)
+			return network.Listen(id)
 		},
-		Dial: func(address string, timeout time.Duration) (net.Conn, error) {
-			n, err := open()
-			if err != nil {
-				return nil, err
-			}
-			return n.Dial(address, timeout)
+		Dial: func(to store.Server, timeout time.Duration) (net.Conn, error) {
+			return network.Dial(to, timeout)
 		},
 	}
 }

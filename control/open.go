@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"slices"
@@ -37,23 +36,25 @@ func (c *Control) openStore(ctx context.Context) (err error) {
 // openStoreAs opens the store. serverID is the ID assigned by a join that just completed, or "".
 func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID string) (err error) {
 	o := c.options
-	peerTLS := func() (server, client *tls.Config, err error) { return c.ca.PeerTLS(o.Name) }
 	so := store.Options{
 		Dir: storeDir(o), Name: o.Name, Key: c.openIdentity, Logger: o.Logger, Now: o.Now, Lock: lock,
-		Network: storeNetwork(o.Replication, peerTLS), Server: serverID, RaftTimeout: o.Replication.Timeout,
+		Network: c.storeNetwork(), Server: serverID, RaftTimeout: o.Replication.Timeout,
 		ForceSingle: o.Replication.ForceSingle, OnDiskHang: o.Replication.OnDiskHang,
 		OnBroken: o.Replication.OnBroken, BeforeWrite: o.beforeWrite,
 	}
 	if o.Replication.Peers != nil {
 		so.Forward = func(ctx context.Context, leader store.Server, command []byte) error {
-			return o.Replication.Peers.Write(ctx, leader.Endpoint, command)
+			return o.Replication.Peers.Write(ctx, leader, command)
 		}
 		so.OnNoLeader = func(s *store.Store) (int, error) {
 			return replication.NewAnnouncer(c.replicationOptions(s)).SendToOthers(ctx)
 		}
 	}
-	c.store, err = store.Open(ctx, so)
-	return err
+	if c.store, err = store.Open(ctx, so); err != nil {
+		return err
+	}
+	c.ca.SetServerID(c.store.Replica.ID())
+	return nil
 }
 
 // openIdentity opens the cluster's identity and returns the storage encryption keys. It creates a missing

@@ -56,8 +56,15 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 	s.Certificates, s.Maintenance = c.Certificates.List(), c.OutOfService.InMaintenance()
 	s.Rollout, s.Watches, s.Revisions = c.Waves.Status(), c.Rollouts.Watches.List(), c.Revisions.List(0)
 	s.NodeSites, s.ControlSites = map[string][]*sitev1.MissingSite{}, map[string][]*sitev1.MissingSite{}
-	s.ConfigFiles = map[string]string{}
+	s.IsLeader = c.Leadership.IsLeader()
+	s.Standby = c.Standby.Reason()
+	s.ControlGossip = map[string]string{}
+	for _, server := range append(c.store.Replica.OtherServers(), c.announcer.Record()) {
+		s.ControlGossip[server.Name] = server.GossipAddress
+	}
+	s.ConfigFiles, s.Unreachable = map[string]string{}, map[string][]string{}
 	for _, n := range c.fleet.Nodes() {
+		s.Unreachable[n.Name] = n.Status.GetUnreachable()
 		if reason := n.Status.GetConfigFileError(); n.Connected && reason != "" {
 			s.ConfigFiles[n.Name] = reason
 		}

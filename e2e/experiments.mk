@@ -74,8 +74,12 @@ soak: ## run mixed traffic with failures and applies for SOAK (5m), then an over
 	SOAK=$(SOAK) go test -count=1 -v -timeout 0 -run '^TestSoak' ./e2e
 
 .PHONY: chaos
-chaos: ## kill and partition store leaders for CHAOS (8m), checking for lost or duplicated writes
+chaos: ## kill and partition store leaders for CHAOS (8m) of virtual time, checking for lost or duplicated writes
 	PYSERVE_STORE_CHAOS=$(CHAOS) go test -count=1 -timeout 2h -v -run TestNoWriteIsLostOrDoneTwice ./control/store
+
+.PHONY: faults
+faults: ## move, replace and cut off control nodes for 1,000 seeds, checking for lost changes
+	PYSERVE_FAULT_SEEDS=1000 go test -count=1 -timeout 2h -run '^TestFaultsLoseNothing$$' ./control/api
 
 .PHONY: evidence
 evidence: ## simulate RUNS (2000) rollouts of each kind, measuring false alarms and detection time

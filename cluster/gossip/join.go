@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"strings"
+	"time"
 )
 
 // joinName is a placeholder for the name of a member being joined. RequireNodeNames requires a name, but does
@@ -69,4 +72,24 @@ func (g *Gossip) others() []string {
 		}
 	}
 	return addresses
+}
+
+// Reach checks that the member at address, an IP:port, responds over TCP and UDP. memberlist's own probes
+// also succeed through other members. Without a name, it checks only TCP.
+func (g *Gossip) Reach(name, address string, timeout time.Duration) error {
+	conn, err := g.transport.DialTimeout(address, timeout)
+	if err != nil {
+		return err
+	}
+	conn.Close()
+	if name == "" {
+		return nil
+	}
+
+	to, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return err
+	}
+	_, err = g.list.Ping(name, net.UDPAddrFromAddrPort(to))
+	return err
 }

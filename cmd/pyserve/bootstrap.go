@@ -156,14 +156,13 @@ func newDiscovery(o controlOptions, grpcListener, adminListener net.Listener, lo
 			"on every control node; generate it with: openssl rand -hex 32")
 	}
 	s := &discovery{addresses: o.joinAddresses(), token: *token}
-	instance := rand.Text()
 	s.find = bootstrap.New(bootstrap.Options{
-		Name: o.name, Instance: instance, Expect: o.bootstrapExpect, JoinOnly: token.Issued, Logger: logger,
+		Name: o.name, Instance: rand.Text(), Expect: o.bootstrapExpect, JoinOnly: token.Issued, Logger: logger,
 		Peers: func(ctx context.Context) []bootstrap.Peer {
 			return api.Controls(ctx, dialer.Dial, s.token, s.addresses)
 		},
 	})
-	server, err := api.NewStartingServer(o.name, instance, *token, s.find.State)
+	server, err := api.NewStartingServer(o.name, *token, s.find)
 	if err != nil {
 		return nil, err
 	}

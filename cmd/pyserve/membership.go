@@ -73,7 +73,7 @@ func (m *membership) start(id *agent.Identity) error {
 		Keys: id.GossipKeys, Key: id.Signer(), Issuers: id.ReleaseKeys(), Seeds: append(m.options.join,
 			id.GossipSeeds...), Logger: m.logger,
 		RememberFile: filepath.Join(m.options.dataDir, "peers.json"), HandleTLS: m.acceptTLS,
-		Receive: m.receiveVotes, State: m.node.Votes, JoinDelay: joinDelay,
+		Receive: m.receiveVotes, State: m.node.Votes, JoinDelay: joinDelay, ProbeMembers: true,
 	})
 	if err != nil {
 		return err
@@ -332,6 +332,13 @@ func (m *membership) address() string {
 		return c.Address()
 	}
 	return ""
+}
+
+func (m *membership) unreachable() []string {
+	if c := m.joined(); c != nil {
+		return c.Unreachable()
+	}
+	return nil
 }
 
 func (m *membership) stop(context.Context) error {

@@ -193,7 +193,8 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 			}
 		},
 		Gossip: m.address, OnIdentity: m.updateIdentity, Peers: m.servingPeers, Logger: logger,
-		ControlAlive: m.controlAlive, Docker: p.docker, ConfigFileError: o.configFileError,
+		ControlAlive: m.controlAlive, Unreachable: m.unreachable,
+		Docker: p.docker, ConfigFileError: o.configFileError,
 	})
 }
 
@@ -242,8 +243,8 @@ func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, log
 	m.quotas = peer.NewQuotaClient(a.PeerIdentity)
 	p.undo.Add(m.quotas.Stop)
 	server := peer.NewServer(peer.ServerOptions{
-		Identity: a.PeerIdentity, Bundle: a.BundleForPeers, Operators: operators, AllocateQuota: p.node.AllocateQuota,
-		Sites: p.sites, Logger: logger,
+		Identity: a.PeerIdentity, Bundle: a.Served, MayFetch: a.MayFetch, Operators: operators,
+		AllocateQuota: p.node.AllocateQuota, Sites: p.sites, Logger: logger,
 	})
 	p.undo.Add(server.Stop)
 	m.acceptTLS = server.Serve

@@ -90,7 +90,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 }
 
 func newRestoreCommand(s *settings) *cobra.Command {
-	var yes bool
+	var yes, test bool
 	var sealKey string
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
@@ -120,7 +120,10 @@ matching identity/seal.key with --seal-key; it is used only for this restore.`,
 				if err != nil {
 					return err
 				}
-				r := restoreCall{settings: s, timer: timer, sealKey: key, result: cmd.OutOrStdout(), messages: cmd.OutOrStdout()}
+				r := restoreCall{
+					settings: s, timer: timer, sealKey: key, test: test,
+					result: cmd.OutOrStdout(), messages: cmd.OutOrStdout(),
+				}
 				if s.output.Structured() {
 					r.messages = cmd.ErrOrStderr()
 				}
@@ -132,6 +135,8 @@ matching identity/seal.key with --seal-key; it is used only for this restore.`,
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().BoolVar(&test, "test", false,
+		"restore a copy that leaves the original cluster's nodes, DNS records and certificates alone")
 	cmd.Flags().StringVar(&sealKey, "seal-key", "", "seal.key file that decrypts the backup (default: the current key)")
 	return cmd
 }
@@ -187,6 +192,8 @@ type restoreCall struct {
 	timer *pausableTimer
 	// sealKey is the content of --seal-key, or nil to use the current key.
 	sealKey []byte
+	// test makes the result a copy that leaves the original cluster alone.
+	test bool
 	// confirm prompts the operator, without a timeout. It is nil with --yes.
 	confirm func() (bool, error)
 	// result receives structured output, and messages receives human-readable text.
@@ -206,12 +213,16 @@ func (r *restoreCall) restore(ctx context.Context, c operatorv1.AccessClient, pa
 		return callError(ctx, err)
 	}
 	plan := response.GetPlan()
+	if r.test && !plan.GetCanTest() {
+		return errors.Join(stream.CloseSend(), errors.New("nothing was changed: "+
+			"--test requires a new control node of version 0.5.0 or later, without a config"))
+	}
 	printPlan(r.messages, plan)
 	if sure, err := r.waitForConfirmation(); err != nil || !sure {
 		return errors.Join(err, stream.CloseSend(), errNotConfirmed)
 	}
 	confirmation := &operatorv1.RestoreRequest{
-		Message: &operatorv1.RestoreRequest_Confirmation{Confirmation: &operatorv1.RestoreConfirmation{}},
+		Message: &operatorv1.RestoreRequest_Confirmation{Confirmation: &operatorv1.RestoreConfirmation{Test: r.test}},
 	}
 	if err := stream.Send(confirmation); err != nil && !errors.Is(err, io.EOF) {
 		return callError(ctx, err)
@@ -237,9 +248,14 @@ func (r *restoreCall) waitForConfirmation() (bool, error) {
 }
 
 func (r *restoreCall) printResult(m *operatorv1.RestoreResult, warnings []string) error {
+	if reason := m.GetCopyReason(); reason != "" {
+		fmt.Fprintf(r.messages, "this cluster is a copy, because %s; to replace the original, "+
+			"stop its control nodes and run pyservectl cluster take-over\n", reason)
+	}
 	if r.output.Structured() {
 		return r.output.Print(r.result, map[string]any{
 			"revision": m.GetRevision(), "digest": m.GetDigest(), "epoch": m.GetEpoch(), "warnings": warnings,
+			"copy": m.GetCopyReason() != "",
 		})
 	}
 	_, err := fmt.Fprintf(r.messages,

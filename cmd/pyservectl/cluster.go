@@ -16,7 +16,7 @@ import (
 
 func newClusterCommand(s *settings) *cobra.Command {
 	const example = `  pyservectl cluster rename production`
-	return group("cluster", "Manage the cluster name", example, &cobra.Command{
+	return group("cluster", "Rename the cluster, or put a restored one in charge", example, newTakeOverCommand(s), &cobra.Command{
 		Use:   "rename NAME",
 		Short: "Set the cluster's name",
 		Long: `Set the cluster's name, which status, plan, apply and the dashboard show. A config with "cluster: NAME"
@@ -39,6 +39,36 @@ can be applied only to the cluster with that name. Contexts and tokens remain va
 			})
 		},
 	})
+}
+
+func newTakeOverCommand(s *settings) *cobra.Command {
+	return &cobra.Command{
+		Use:   "take-over",
+		Short: "Put a restored cluster in charge",
+		Long: `A restored cluster that finds the original still running leaves its nodes, DNS records and
+certificates alone. This command makes it accept those nodes and manage the records and certificates.
+Stop the original control nodes first.`,
+		Example: `  pyservectl cluster take-over`,
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
+				m, err := c.TakeOver(ctx, &operatorv1.TakeOverRequest{})
+				if err != nil {
+					return client.RPCError(err)
+				}
+
+				state := "already in charge"
+				if m.GetChanged() {
+					state = "now in charge"
+				}
+				if s.output.Structured() || s.output == "name" {
+					return s.printDone(cmd, "cluster", "", state)
+				}
+				_, err = fmt.Fprintln(cmd.OutOrStdout(), "this cluster is", state)
+				return err
+			})
+		},
+	}
 }
 
 // clusterName returns the cluster's name, or "". Control nodes before 0.3.0 have no name.

@@ -18,6 +18,8 @@ import (
 
 // Options are shared by all types in the package.
 type Options struct {
+	// IsCopy reports whether the cluster is a restored copy of a running one.
+	IsCopy func() bool
 	// DataDir holds the token files and the admin context.
 	DataDir string
 	// Name is the name of this control node.

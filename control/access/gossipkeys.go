@@ -3,8 +3,11 @@ package access
 import (
 	"bytes"
 	"context"
+	"crypto/hmac"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/pyserve/pyserve/control/identity"
@@ -44,19 +47,33 @@ func (g *GossipKeys) Apply() error {
 	g.applying.Lock()
 	defer g.applying.Unlock()
 	ring := g.ring()
-	if current := g.fleet.GossipKeys(); bytes.Equal(ring.Digest(), keyring.Ring{Keys: current}.Digest()) {
+	keys := ring.Keys
+	if g.options.IsCopy() {
+		keys = keysOfCopy(keys)
+	}
+	if slices.EqualFunc(keys, g.fleet.GossipKeys(), bytes.Equal) {
 		return nil
 	}
 	if use := g.options.GossipKeys; use != nil {
-		if err := use(ring.Keys); err != nil {
+		if err := use(keys); err != nil {
 			return fmt.Errorf("set gossip keys: %w", err)
 		}
 	}
 	if err := g.ca.SetGossipKeys(ring.Keys); err != nil {
 		return err
 	}
-	g.fleet.SetGossipKeys(ring.Keys)
+	g.fleet.SetGossipKeys(keys)
 	return nil
+}
+
+// keysOfCopy derives the keys of a restored copy, so that its gossip cannot merge with the original's.
+func keysOfCopy(keys [][]byte) (derived [][]byte) {
+	for _, key := range keys {
+		mac := hmac.New(sha256.New, key)
+		mac.Write([]byte("pyserve restored copy"))
+		derived = append(derived, mac.Sum(nil))
+	}
+	return derived
 }
 
 // ApplyOrLog calls Apply and logs a failure once. The caller retries periodically.

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -67,11 +68,22 @@ func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.Restor
 	case m.GetConfirmation() == nil:
 		return fmt.Errorf("expected a confirmation after the restore plan: %w", errMalformed)
 	}
-	result, err := a.control.Backups.Restore(ctx, restoration)
+
+	restore := a.control.Backups.Restore
+	if m.GetConfirmation().GetTest() {
+		restore = a.control.Backups.RestoreCopy
+	}
+	result, err := restore(ctx, restoration)
 	if err != nil {
 		return err
 	}
 	return stream.Send(&operatorv1.RestoreResponse{Message: &operatorv1.RestoreResponse_Result{Result: result}})
+}
+
+// TakeOver puts a restored cluster in charge.
+func (a *accessServer) TakeOver(ctx context.Context, _ *operatorv1.TakeOverRequest) (*operatorv1.TakeOverResponse, error) {
+	changed, err := a.control.Standby.TakeOver(ctx)
+	return &operatorv1.TakeOverResponse{Changed: changed}, err
 }
 
 func receiveBackup(

@@ -75,14 +75,13 @@ func (e *enrollment) ProveToken(ctx context.Context, m *fleetv1.ProveTokenReques
 // starting serves only ProveToken while the control node has no cluster or is not ready.
 type starting struct {
 	fleetv1.UnimplementedEnrollmentServer
-	token    preshared.Token
-	name     string
-	instance string
-	state    func() bootstrap.State
+	token preshared.Token
+	name  string
+	find  *bootstrap.Bootstrap
 }
 
 func (s *starting) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest) (*fleetv1.ProveTokenResponse, error) {
-	state := s.state()
+	state := s.find.State()
 	if m.GetTokenId() != s.token.ID || state == bootstrap.Unknown { // e.g. a node's join token
 		return nil, status.Error(codes.Unavailable, "control node is starting and has no cluster yet")
 	}
@@ -90,12 +89,15 @@ func (s *starting) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest)
 	if err != nil {
 		return nil, status.Error(codes.Unauthenticated, err.Error())
 	}
-	return &fleetv1.ProveTokenResponse{Proof: proof, Name: s.name, Instance: []byte(s.instance), State: stateMessage(state)}, nil
+	return &fleetv1.ProveTokenResponse{
+		Proof: proof, Name: s.name, Instance: []byte(s.find.Instance()), State: stateMessage(state),
+		Creator: s.find.Creator(),
+	}, nil
 }
 
 // NewStartingServer returns the server that reports a control node's state to its peers during bootstrap.
-// token is the control token, and instance identifies the process.
-func NewStartingServer(name, instance string, token preshared.Token, state func() bootstrap.State) (*grpc.Server, error) {
+// token is the control token.
+func NewStartingServer(name string, token preshared.Token, find *bootstrap.Bootstrap) (*grpc.Server, error) {
 	certificate, err := newTemporaryCertificate()
 	if err != nil {
 		return nil, err
@@ -114,7 +116,7 @@ func NewStartingServer(name, instance string, token preshared.Token, state func(
 		grpc.ConnectionTimeout(10*time.Second), grpc.MaxConcurrentStreams(4), grpc.MaxRecvMsgSize(4<<10),
 		grpc.MaxHeaderListSize(8<<10),
 	)
-	fleetv1.RegisterEnrollmentServer(s, &starting{token: token, name: name, instance: instance, state: state})
+	fleetv1.RegisterEnrollmentServer(s, &starting{token: token, name: name, find: find})
 	return s, nil
 }
 
@@ -199,7 +201,7 @@ func stateOf(ctx context.Context, dial dialer.Func, token preshared.Token, addre
 	if err == nil {
 		return bootstrap.Peer{
 			Address: address, Name: m.GetName(), Instance: string(m.GetInstance()), State: states[m.GetState()],
-			CAHash: m.GetAuthority(),
+			CAHash: m.GetAuthority(), Creator: m.GetCreator(),
 		}
 	}
 	var network *net.OpError

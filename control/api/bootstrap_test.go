@@ -37,8 +37,8 @@ func newPreshared(t *testing.T, kind preshared.Kind) preshared.Token {
 // TestStartingControlRespondsToItsPeersOnly checks what a control node exposes before it has a cluster.
 func TestStartingControlRespondsToItsPeersOnly(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		token, state := newPreshared(t, preshared.Control), bootstrap.New(bootstrap.Options{})
-		s, err := NewStartingServer("c1", "instance", token, state.State)
+		token, state := newPreshared(t, preshared.Control), bootstrap.New(bootstrap.Options{Name: "c1", Instance: "instance"})
+		s, err := NewStartingServer("c1", token, state)
 		if err != nil {
 			t.Fatal(err)
 		}

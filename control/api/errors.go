@@ -20,6 +20,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/sites"
+	"github.com/pyserve/pyserve/control/standby"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/teams"
 )
@@ -93,6 +94,8 @@ var statusCodes = []struct {
 	{nodes.ErrCommandFailed, codes.FailedPrecondition},
 	{replication.ErrNotLeader, codes.Unavailable},
 	{nodes.ErrCannotFollow, codes.Unavailable},
+	{standby.ErrOriginalNode, codes.Unavailable},
+	{standby.ErrNotEmpty, codes.FailedPrecondition},
 	{store.ErrNotLeader, codes.Unavailable},
 	{store.ErrOutcomeUnknown, codes.Unavailable},
 	{fleet.ErrLeadershipLost, codes.Unavailable},

@@ -145,12 +145,12 @@ func (i interceptor) awaitLeader(ctx context.Context, by server) (conn *grpc.Cli
 		if i.control.Leadership.IsLeader() {
 			return nil, nil, nil
 		}
-		if endpoint := i.control.Leadership.Leader(); endpoint != "" {
-			conn, release, err := i.peers.lease(endpoint)
+		if leader := i.leader(); leader.endpoint != "" {
+			conn, release, err := i.peers.lease(leader)
 			if err != nil {
 				return nil, nil, err
 			}
-			if i.awaitConnected(waiting, conn, endpoint) {
+			if i.awaitConnected(waiting, conn, leader) {
 				return conn, release, nil
 			}
 			release()
@@ -176,10 +176,13 @@ func (i interceptor) awaitLeader(ctx context.Context, by server) (conn *grpc.Cli
 	}
 }
 
+// leader returns the leader, or the zero value if there is none or this control node leads.
+func (i interceptor) leader() target { return targetOf(i.control.Leadership.LeaderRecord()) }
+
 // awaitConnected waits until the connection to the leader is ready. It returns false if the leader changes
 // first. A call over a broken connection would have an unknown outcome.
-func (i interceptor) awaitConnected(ctx context.Context, conn *grpc.ClientConn, endpoint string) bool {
-	for i.control.Leadership.Leader() == endpoint {
+func (i interceptor) awaitConnected(ctx context.Context, conn *grpc.ClientConn, leader target) bool {
+	for i.leader() == leader {
 		state := conn.GetState()
 		if state == connectivity.Ready {
 			return true
@@ -348,7 +351,7 @@ func (i interceptor) withCancelOnLeaderChange(ctx context.Context) (_ context.Co
 		defer ticker.Stop()
 		for {
 			changed := i.control.Leadership.Changed()
-			if leader := i.control.Leadership.Leader(); leader != "" && i.reaches(leader) {
+			if leader := i.leader(); leader.endpoint != "" && i.reaches(leader) {
 				end(replication.ErrNotLeader)
 				return
 			}
@@ -363,12 +366,12 @@ func (i interceptor) withCancelOnLeaderChange(ctx context.Context) (_ context.Co
 	return ctx, func() { end(nil) }
 }
 
-// reaches reports whether the connection to endpoint is ready, and starts connecting if it is not.
-func (i interceptor) reaches(endpoint string) bool {
+// reaches reports whether the connection to the leader is ready, and starts connecting if it is not.
+func (i interceptor) reaches(leader target) bool {
 	if i.peers == nil {
 		return false
 	}
-	conn, release, err := i.peers.lease(endpoint)
+	conn, release, err := i.peers.lease(leader)
 	if err != nil {
 		return false
 	}

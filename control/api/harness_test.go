@@ -122,7 +122,7 @@ func unstartedSite(t *testing.T, dir, host string) *site {
 func (s *site) options(name string) control.Options {
 	return control.Options{
 		DataDir: s.dir, Name: name, Endpoint: s.address, Version: "test",
-		Logger: slog.New(slog.DiscardHandler), Now: s.now,
+		Logger: slog.New(slog.DiscardHandler), Now: s.now, Dial: s.network.Dialer(s.host),
 	}
 }
 
@@ -234,6 +234,19 @@ func (s *site) node(t *testing.T, name string) *grpc.ClientConn {
 // enrolled is like node but also returns the key and the certificate request.
 func (s *site) enrolled(t *testing.T, name string) (conn *grpc.ClientConn, key *ecdsa.PrivateKey, request []byte) {
 	t.Helper()
+	certificate, key, request := s.enrollWithRequest(t, name)
+	return s.as(t, certificate), key, request
+}
+
+// enroll enrolls a node and returns its certificate.
+func (s *site) enroll(t *testing.T, name string) tls.Certificate {
+	t.Helper()
+	certificate, _, _ := s.enrollWithRequest(t, name)
+	return certificate
+}
+
+func (s *site) enrollWithRequest(t *testing.T, name string) (_ tls.Certificate, key *ecdsa.PrivateKey, request []byte) {
+	t.Helper()
 	token, err := os.ReadFile(filepath.Join(s.dir, control.JoinTokenFile))
 	if err != nil {
 		t.Fatal(err)
@@ -250,7 +263,7 @@ func (s *site) enrolled(t *testing.T, name string) (conn *grpc.ClientConn, key *
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s.as(t, tls.Certificate{Certificate: [][]byte{response.GetIdentity().GetCertificate()}, PrivateKey: key}), key, request
+	return tls.Certificate{Certificate: [][]byte{response.GetIdentity().GetCertificate()}, PrivateKey: key}, key, request
 }
 
 func deadline(t *testing.T) context.Context {

@@ -2,11 +2,15 @@ package api
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"google.golang.org/grpc"
 
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/nodes"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -39,6 +43,16 @@ func (f *fleetService) Renew(ctx context.Context, m *fleetv1.RenewRequest) (*fle
 		return nil, err
 	}
 	return &fleetv1.RenewResponse{Identity: id}, nil
+}
+
+func (f *fleetService) CheckNode(_ context.Context, m *fleetv1.CheckNodeRequest) (*fleetv1.CheckNodeResponse, error) {
+	node := identity.Peer{Name: m.GetName()}
+	copy(node.KeyHash[:], m.GetKeyHash())
+	err := f.control.Nodes.CheckRegistered(node)
+	if errors.Is(err, nodes.ErrRevoked) || errors.Is(err, nodes.ErrNotRegistered) {
+		err = fmt.Errorf("%.80q: %w", node.Name, nodes.ErrNodeNotFound) // the caller itself is accepted
+	}
+	return &fleetv1.CheckNodeResponse{}, err
 }
 
 // Drain moves a node's clients to other nodes.

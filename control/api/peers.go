@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -20,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
+	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
@@ -39,13 +41,25 @@ const maxForwarded = 3 << 20
 type Peers struct {
 	tls  func() (*tls.Config, error)
 	dial dialer.Func
+	// rejected maps a target to the rejection of its last handshake.
+	rejected sync.Map
 
 	mu     sync.Mutex // guards the fields below
 	closed bool
-	conns  map[string]*grpc.ClientConn // by endpoint
-	shared map[string][]*sharedConn    // for forwarded calls, by endpoint
+	conns  map[target]*grpc.ClientConn
+	shared map[target][]*sharedConn // for forwarded calls
 	// replaced holds retired connections that are still open.
 	replaced []*grpc.ClientConn
+}
+
+// target is a control node at an endpoint. Without an ID, it is any control node of the cluster.
+type target struct{ id, name, endpoint string }
+
+func targetOf(s store.Server) target { return target{s.ID, s.Name, s.Endpoint} }
+
+type rejection struct {
+	err error
+	at  time.Time
 }
 
 // NewPeers returns an empty Peers. tls is called for each new connection, but not before
@@ -53,7 +67,7 @@ type Peers struct {
 func NewPeers(tls func() (*tls.Config, error), dial dialer.Func) *Peers {
 	return &Peers{
 		tls: tls, dial: dial,
-		conns: map[string]*grpc.ClientConn{}, shared: map[string][]*sharedConn{},
+		conns: map[target]*grpc.ClientConn{}, shared: map[target][]*sharedConn{},
 	}
 }
 
@@ -106,29 +120,76 @@ func (p *Peers) closeReplaced() {
 	p.replaced = nil
 }
 
-func (p *Peers) conn(endpoint string) (*grpc.ClientConn, error) {
+func (p *Peers) conn(to target) (*grpc.ClientConn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, fleet.ErrClosed
 	}
-	if conn := p.conns[endpoint]; conn != nil {
+	if conn := p.conns[to]; conn != nil {
 		return conn, nil
 	}
-	conn, err := p.newClient(endpoint)
+	conn, err := p.newClient(to)
 	if err != nil {
 		return nil, err
 	}
-	p.conns[endpoint] = conn
+	p.conns[to] = conn
 	return conn, nil
 }
 
-func (p *Peers) newClient(endpoint string) (*grpc.ClientConn, error) {
+// tlsFor returns the TLS config that accepts only the target.
+func (p *Peers) tlsFor(to target) (*tls.Config, error) {
+	config, err := p.tls()
+	if err != nil || to.id == "" {
+		return config, err
+	}
+
+	config = identity.Expecting(config, to.id, to.name)
+	verify := config.VerifyConnection
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		err := verify(state)
+		p.rejected.Store(to, rejection{err, time.Now()})
+		return err
+	}
+	return config, nil
+}
+
+// Rejection implements [replication.Peers].
+func (p *Peers) Rejection(server store.Server) error {
+	const lifetime = 15 * time.Second // the leader contacts each server every few seconds
+	value, _ := p.rejected.Load(targetOf(server))
+	if last, ok := value.(rejection); ok && time.Since(last.at) < lifetime {
+		return last.err
+	}
+	return nil
+}
+
+// Identify implements [replication.Peers].
+func (p *Peers) Identify(ctx context.Context, endpoint string) (*x509.Certificate, error) {
 	config, err := p.tls()
 	if err != nil {
 		return nil, err
 	}
-	conn, err := grpc.NewClient("passthrough:///"+endpoint,
+	plain, err := p.dial(ctx, endpoint)
+	if err != nil {
+		return nil, err
+	}
+
+	config.NextProtos = []string{"h2"}
+	conn := tls.Client(plain, config)
+	defer conn.Close()
+	if err := conn.HandshakeContext(ctx); err != nil {
+		return nil, err
+	}
+	return conn.ConnectionState().PeerCertificates[0], nil
+}
+
+func (p *Peers) newClient(to target) (*grpc.ClientConn, error) {
+	config, err := p.tlsFor(to)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := grpc.NewClient("passthrough:///"+to.endpoint,
 		grpc.WithTransportCredentials(credentials.NewTLS(config)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
 			Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true,
@@ -145,14 +206,14 @@ func (p *Peers) newClient(endpoint string) (*grpc.ClientConn, error) {
 		grpc.WithContextDialer(p.dial), grpc.WithNoProxy(),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("invalid control node address %q: %w", endpoint, err)
+		return nil, fmt.Errorf("invalid control node address %q: %w", to.endpoint, err)
 	}
 	return conn, nil
 }
 
 // FollowLeader implements [control.Peers].
-func (p *Peers) FollowLeader(ctx context.Context, endpoint string) (fleet.LeaderStream, error) {
-	conn, err := p.conn(endpoint)
+func (p *Peers) FollowLeader(ctx context.Context, leader store.Server) (fleet.LeaderStream, error) {
+	conn, err := p.conn(targetOf(leader))
 	if err != nil {
 		return nil, err
 	}
@@ -160,8 +221,8 @@ func (p *Peers) FollowLeader(ctx context.Context, endpoint string) (fleet.Leader
 }
 
 // Write implements [control.Peers].
-func (p *Peers) Write(ctx context.Context, endpoint string, command []byte) error {
-	conn, err := p.conn(endpoint)
+func (p *Peers) Write(ctx context.Context, leader store.Server, command []byte) error {
+	conn, err := p.conn(targetOf(leader))
 	if err != nil {
 		return err
 	}
@@ -187,7 +248,7 @@ func (p *Peers) Write(ctx context.Context, endpoint string, command []byte) erro
 
 // Announce implements [control.Peers].
 func (p *Peers) Announce(ctx context.Context, endpoint string, m *replicav1.AnnounceRequest) error {
-	conn, err := p.conn(endpoint)
+	conn, err := p.conn(target{endpoint: endpoint})
 	if err != nil {
 		return err
 	}
@@ -206,8 +267,8 @@ func (p *Peers) Announce(ctx context.Context, endpoint string, m *replicav1.Anno
 }
 
 // Verdicts implements [control.Peers].
-func (p *Peers) Verdicts(ctx context.Context, endpoint string) ([]*replicav1.NodeVerdict, error) {
-	conn, err := p.conn(endpoint)
+func (p *Peers) Verdicts(ctx context.Context, server store.Server) ([]*replicav1.NodeVerdict, error) {
+	conn, err := p.conn(targetOf(server))
 	if err != nil {
 		return nil, err
 	}
@@ -239,36 +300,36 @@ type sharedConn struct {
 }
 
 // lease returns a connection for one forwarded call. The caller must call release when the call is done.
-func (p *Peers) lease(endpoint string) (conn *grpc.ClientConn, release func(), err error) {
+func (p *Peers) lease(to target) (conn *grpc.ClientConn, release func(), err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, nil, fleet.ErrClosed
 	}
-	conns := p.shared[endpoint]
+	conns := p.shared[to]
 	at := slices.IndexFunc(conns, func(c *sharedConn) bool { return c.calls < maxSharedCalls })
 	if at < 0 {
-		dialed, err := p.newClient(endpoint)
+		dialed, err := p.newClient(to)
 		if err != nil {
 			return nil, nil, err
 		}
 		at = len(conns)
-		p.shared[endpoint] = append(conns, &sharedConn{ClientConn: dialed})
+		p.shared[to] = append(conns, &sharedConn{ClientConn: dialed})
 	}
-	used := p.shared[endpoint][at]
+	used := p.shared[to][at]
 	used.calls++
-	return used.ClientConn, func() { p.release(endpoint, used) }, nil
+	return used.ClientConn, func() { p.release(to, used) }, nil
 }
 
 // release returns a leased connection to the pool. It closes the connection if it is idle and the pool has other
-// connections to the endpoint.
-func (p *Peers) release(endpoint string, used *sharedConn) {
+// connections to the target.
+func (p *Peers) release(to target, used *sharedConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	used.calls--
-	conns := p.shared[endpoint]
+	conns := p.shared[to]
 	if at := slices.Index(conns, used); at >= 0 && used.calls == 0 && len(conns) > 1 {
-		p.shared[endpoint] = slices.Delete(conns, at, at+1)
+		p.shared[to] = slices.Delete(conns, at, at+1)
 		_ = used.Close() // no calls are in flight
 	}
 }

@@ -80,7 +80,8 @@ var rpcs = map[string]rpc{
 	sitev1.Sites_Copy_FullMethodName:      {roleControl, local, unaudited, denied},
 	sitev1.Sites_Replicate_FullMethodName: {roleControl, local, unaudited, denied},
 
-	fleetv1.Fleet_Connect_FullMethodName: {roleNode, local, unaudited, denied},
+	fleetv1.Fleet_Connect_FullMethodName:   {roleNode, local, unaudited, denied},
+	fleetv1.Fleet_CheckNode_FullMethodName: {roleNode, leaderOnly, unaudited, denied},
 	// Any control node can renew a certificate, so that certificates do not expire in a leaderless cluster.
 	fleetv1.Fleet_Renew_FullMethodName: {roleNode, leaderIfAny, unaudited, denied},
 
@@ -169,8 +170,9 @@ var rpcs = map[string]rpc{
 	operatorv1.Access_GetSealKey_FullMethodName:       {roleAdmin, leaderIfAny, unaudited, denied},
 	operatorv1.Access_ListAudit_FullMethodName:        {roleAdmin, leaderIfAny, unaudited, denied},
 	// A backup changes nothing, but exports all data.
-	operatorv1.Access_Backup_FullMethodName:  {roleAdmin, leaderIfAny, audited, denied},
-	operatorv1.Access_Restore_FullMethodName: {roleAdmin, leaderOnly, audited, denied},
+	operatorv1.Access_Backup_FullMethodName:   {roleAdmin, leaderIfAny, audited, denied},
+	operatorv1.Access_Restore_FullMethodName:  {roleAdmin, leaderOnly, audited, denied},
+	operatorv1.Access_TakeOver_FullMethodName: {roleAdmin, leaderOnly, audited, denied},
 }
 
 // mayCall reports whether a role may call a method that requires the role need. A planner may call Apply, whose

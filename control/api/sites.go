@@ -9,6 +9,7 @@ import (
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/sites"
+	"github.com/pyserve/pyserve/control/store"
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
@@ -73,8 +74,8 @@ func (s *siteService) Replicate(ctx context.Context, m *sitev1.ReplicateRequest)
 }
 
 // Sites implements [sites.Peers].
-func (p *Peers) Sites(endpoint string) (sitev1.SitesClient, error) {
-	conn, err := p.conn(endpoint)
+func (p *Peers) Sites(server store.Server) (sitev1.SitesClient, error) {
+	conn, err := p.conn(targetOf(server))
 	if err != nil {
 		return nil, err
 	}

@@ -32,6 +32,8 @@ type Options struct {
 	Journal   *journal.Journal
 	// Members returns the gossip members. It is nil if gossip is disabled.
 	Members func() []replication.Member
+	// Standby reports whether this is a restored cluster that must not change DNS or order certificates.
+	Standby func() bool
 	// DNSHook runs the --dns-hook program. It is nil if unset.
 	DNSHook dnsrecords.Provider
 	// Version is sent to CAs in the User-Agent header.
@@ -39,6 +41,9 @@ type Options struct {
 	Logger  *slog.Logger
 	Now     func() time.Time
 }
+
+// inCharge reports whether this control node may change DNS records and order certificates.
+func (o Options) inCharge() bool { return o.Store.IsLeader() && !o.Standby() }
 
 // dnsProviders holds the constructor of each DNS provider, by config key.
 var dnsProviders = map[string]func(Options, model.DNSProvider) (dnsrecords.Provider, error){

@@ -111,7 +111,7 @@ func (p *DNSPublisher) setProblem(problem string) {
 // Update brings the records up to date if this control node is the leader. It must not be called concurrently.
 func (p *DNSPublisher) Update(ctx context.Context) {
 	settings := p.settings()
-	if settings == nil || !p.o.Store.IsLeader() {
+	if settings == nil || !p.o.inCharge() {
 		p.records = nil
 		p.setProblem("")
 		return
@@ -125,7 +125,7 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 		return
 	}
 	gossip := replication.GossipStates(p.o.Members)
-	addresses, complete := servingAddresses(p.o.Presence.Nodes(), gossip, p.o.Fleet.Silent, p.o.Now())
+	addresses, complete := servingAddresses(p.o.nodes(), gossip, p.o.Fleet.Silent, p.o.Now())
 	if len(addresses) == 0 {
 		p.setProblem("no serving node has a publishable address; records left unchanged " +
 			"(see pyserve node --public-address)")
@@ -153,6 +153,42 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 	p.upToDate = upToDate
 	p.mu.Unlock()
 	p.setProblem(strings.Join(problems, "; "))
+}
+
+// Unclaimed returns the addresses that the cluster has published, but that no connected node has. The
+// port of each is that of the main listener.
+func (p *DNSPublisher) Unclaimed() (addresses []string, err error) {
+	settings := p.settings()
+	if settings == nil {
+		return nil, nil
+	}
+	r, err := p.o.Revisions.Resources(p.o.Store.Active())
+	if err != nil {
+		return nil, err
+	}
+
+	var published, claimed []netip.Addr
+	for _, name := range settings.GetNames() {
+		for _, family := range []dnsrecords.Family{dnsrecords.IPv4, dnsrecords.IPv6} {
+			sets, err := publishedAddresses(p.o.Store.Entry(recordKey{name, family}.entry()))
+			if err != nil {
+				return nil, err
+			}
+			published = union(published, slices.Concat(sets...))
+		}
+	}
+	for _, n := range p.o.nodes() {
+		if n.Connected {
+			claimed = append(claimed, publicAddresses(n)...)
+		}
+	}
+
+	for _, a := range published {
+		if !slices.Contains(claimed, a) {
+			addresses = append(addresses, netip.AddrPortFrom(a, uint16(r.Listener.GetPort())).String())
+		}
+	}
+	return addresses, nil
 }
 
 // settings returns the active revision's server.dns settings, or nil.

@@ -79,7 +79,7 @@ func (i *Issuer) Run(ctx context.Context) {
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		changed := i.o.Store.Changed()
-		if i.o.Store.IsLeader() && i.nodesReconnected() {
+		if i.o.inCharge() && i.nodesReconnected() {
 			i.lead(ctx, ticker.C)
 		}
 		select {
@@ -109,7 +109,7 @@ func (i *Issuer) lead(ctx context.Context, tick <-chan time.Time) {
 	var running sync.WaitGroup
 	running.Go(func() { i.engine.Run(ctx) })
 	running.Go(func() { i.pollHosts(ctx) })
-	for i.o.Store.IsLeader() && ctx.Err() == nil {
+	for i.o.inCharge() && ctx.Err() == nil {
 		select {
 		case <-i.o.Store.Changed():
 		case <-tick:
@@ -233,7 +233,7 @@ func settingsOf(r *model.Resources, provider func(model.DNSProvider) (dnsrecords
 // nodeAddresses returns the nodes' public addresses, or nil if any node's public address is unknown. A private
 // address counts as unknown, because such a node is behind NAT or a load balancer.
 func (i *Issuer) nodeAddresses() (all []netip.Addr) {
-	for _, n := range i.o.Presence.Nodes() {
+	for _, n := range i.o.nodes() {
 		own := publicAddresses(n)
 		if len(own) == 0 || slices.ContainsFunc(own, netip.Addr.IsPrivate) {
 			return nil
@@ -244,7 +244,7 @@ func (i *Issuer) nodeAddresses() (all []netip.Addr) {
 }
 
 func (i *Issuer) publicAddresses() (all []netip.Addr) {
-	for _, n := range i.o.Presence.Nodes() {
+	for _, n := range i.o.nodes() {
 		all = append(all, publicAddresses(n)...)
 	}
 	return all

@@ -50,6 +50,50 @@ func servingAddresses(
 	return slices.Compact(addresses), complete
 }
 
+// correctHosts returns the nodes with a better Host where that is the address of a load balancer or a
+// NAT gateway: several nodes share it, or it is a control node's endpoint. The node's gossip address
+// replaces it, unless that would put a private address in place of a public one.
+func correctHosts(nodes []fleet.Node, controls []string) []fleet.Node {
+	users := map[string]int{}
+	for _, n := range nodes {
+		if n.Connected {
+			users[n.Host]++
+		}
+	}
+	for _, endpoint := range controls {
+		host, _, _ := net.SplitHostPort(endpoint)
+		users[host]++
+	}
+
+	nodes = slices.Clone(nodes)
+	for i, n := range nodes {
+		source, err := netip.ParseAddr(n.Host)
+		gossip, _ := netip.ParseAddrPort(n.Status.GetGossipAddress())
+		own := gossip.Addr()
+		others := users[n.Host]
+		if n.Connected {
+			others--
+		}
+		switch {
+		case err != nil || others == 0 || own.IsLoopback(): // with loopback gossip, it is on this machine
+		case own.IsValid() && (!own.IsPrivate() || source.IsPrivate() || source.IsLoopback()):
+			nodes[i].Host = own.String()
+		default:
+			nodes[i].Host = ""
+		}
+	}
+	return nodes
+}
+
+// nodes returns the listed nodes, with their corrected hosts.
+func (o Options) nodes() []fleet.Node {
+	var controls []string
+	for _, server := range o.Store.Replica.Servers() {
+		controls = append(controls, server.Endpoint)
+	}
+	return correctHosts(o.Presence.Nodes(), controls)
+}
+
 // publicAddresses returns a node's --public-address values, falling back to its listen address and then to
 // its stream's source address. Loopback addresses are published only if set explicitly.
 func publicAddresses(n fleet.Node) (out []netip.Addr) {

@@ -2,6 +2,7 @@ package certs
 
 import (
 	"fmt"
+	"net/netip"
 	"testing"
 	"time"
 
@@ -70,6 +71,33 @@ func TestServingAddresses(t *testing.T) {
 		got, complete := servingAddresses(c.nodes, c.gossip, func(name string) bool { return name == "n9" }, now)
 		if joinAddresses(got) != c.want || complete != c.complete {
 			t.Errorf("%s: %s, complete: %v; want %s", name, joinAddresses(got), complete, c.want)
+		}
+	}
+}
+
+func TestSharedSourceAddressIsNotPublished(t *testing.T) {
+	for name, test := range map[string]struct {
+		sources, gossip []string
+		want            string
+	}{
+		"own addresses":            {[]string{"10.0.0.1", "10.0.0.2"}, []string{"10.9.0.1", "10.9.0.2"}, "10.0.0.1, 10.0.0.2"},
+		"a load balancer":          {[]string{"10.0.0.9", "10.0.0.9"}, []string{"10.0.0.1", "10.0.0.2"}, "10.0.0.1, 10.0.0.2"},
+		"a NAT gateway":            {[]string{"192.0.2.9", "192.0.2.9"}, []string{"10.0.0.1", "10.0.0.2"}, ""},
+		"the control nodes' proxy": {[]string{"10.0.0.100"}, []string{"10.0.0.1"}, "10.0.0.1"},
+		"one machine":              {[]string{"192.0.2.1", "192.0.2.1"}, []string{"192.0.2.1", "127.0.0.1"}, "192.0.2.1, 192.0.2.1"},
+	} {
+		var nodes []fleet.Node
+		for i, source := range test.sources {
+			status := &fleetv1.Status{Listen: "[::]:443", GossipAddress: test.gossip[i] + ":7946"}
+			nodes = append(nodes, fleet.Node{Connected: true, Host: source, Status: status})
+		}
+
+		var published []netip.Addr
+		for _, n := range correctHosts(nodes, []string{"10.0.0.100:7400"}) {
+			published = append(published, publicAddresses(n)...)
+		}
+		if got := joinAddresses(published); got != test.want {
+			t.Errorf("%s: published %q, want %q", name, got, test.want)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pyserve/pyserve/config/datafile"
@@ -57,6 +58,8 @@ type Options struct {
 
 // CA holds a cluster's certificate authority and its other keys. It is safe for concurrent use.
 type CA struct {
+	serverID atomic.Pointer[string] // see SetServerID
+
 	now       func() time.Time
 	logger    *slog.Logger
 	directory string

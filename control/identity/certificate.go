@@ -63,6 +63,8 @@ type Peer struct {
 	// Serial is the certificate's hexadecimal serial number. Control nodes running an older version omit it from
 	// forwarded calls.
 	Serial string `json:"Serial,omitempty"`
+	// ServerID is a control node's raft server ID. Certificates of releases before 0.5.0 lack it.
+	ServerID string `json:"-"`
 	// Team is the team to which the certificate is restricted, if any.
 	Team string `json:"Team,omitempty"`
 	// ActsFor is the team to which a call is restricted: Team if set, or else the team that the user selected.
@@ -109,7 +111,7 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 	return Peer{
 		Role: role, Name: name, KeyHash: sha256.Sum256(leaf.RawSubjectPublicKeyInfo), Key: key,
 		Expires: leaf.NotAfter, Issued: IssuedAt(leaf), CAHash: sha256.Sum256(by.Raw), Serial: Serial(leaf),
-		Team: team, ActsFor: team,
+		Team: team, ActsFor: team, ServerID: leaf.Subject.SerialNumber,
 	}, nil
 }
 
@@ -164,7 +166,12 @@ func (a *CA) issue(
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	template := a.template(pkix.Name{CommonName: name, OrganizationalUnit: []string{role}}, lifetime, by.certificate.NotAfter)
+	subject := pkix.Name{CommonName: name, OrganizationalUnit: []string{role}}
+	if id := a.serverID.Load(); id != nil && role == RoleControl.String() {
+		subject.SerialNumber = *id
+	}
+
+	template := a.template(subject, lifetime, by.certificate.NotAfter)
 	template.NotBefore = at.Add(-backdate)
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = usage

@@ -96,6 +96,32 @@ func (a *CA) PeerTLS(controlName string) (server, client *tls.Config, err error)
 	return server, client, nil
 }
 
+// SetServerID sets the raft server ID in this control node's certificates. Call it before
+// [CA.ServerTLS] and [CA.PeerTLS].
+func (a *CA) SetServerID(id string) { a.serverID.Store(&id) }
+
+// ErrWrongControl means that an address belongs to another control node than the intended one.
+var ErrWrongControl = errors.New("the address belongs to another control node")
+
+// Expecting returns a copy of a client config from [CA.PeerTLS] that accepts only one control node.
+// Addresses are reused, and a control node that is taken for another would count twice toward a
+// majority. A certificate without an ID is matched by its name.
+func Expecting(client *tls.Config, id, name string) *tls.Config {
+	config := client.Clone()
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if err := client.VerifyConnection(state); err != nil {
+			return err
+		}
+
+		got := state.PeerCertificates[0].Subject
+		if got.SerialNumber == id || got.SerialNumber == "" && got.CommonName == name {
+			return nil
+		}
+		return fmt.Errorf("%w, %s", ErrWrongControl, got.CommonName)
+	}
+	return config
+}
+
 // NodeClientTLS returns the TLS config with which a control node connects to a node.
 func (a *CA) NodeClientTLS(controlName string) (*tls.Config, error) {
 	_, config, err := a.PeerTLS(controlName)

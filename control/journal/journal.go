@@ -23,6 +23,7 @@ const (
 	ControlStarted     Kind = "control-started"      // a control node
 	ControlConnected   Kind = "control-connected"    // a follower of this control node
 	ControlGone        Kind = "control-gone"         // a control node that disconnected
+	ControlRemoved     Kind = "control-removed"      // a lost control node that a new one replaced
 	KeyRotated         Kind = "key-rotated"          // a cluster key
 	NodeEnrolled       Kind = "node-enrolled"        // a node
 	NodeReplaced       Kind = "node-replaced"        // a node whose name another machine took over

@@ -20,6 +20,8 @@ type Options struct {
 	Journal    *journal.Journal
 	// Members returns the nodes known to gossip, or nil if gossip is not running.
 	Members func() []replication.Member
+	// Admit returns an error for a registered node that must not connect. NewRegistry requires it.
+	Admit func(store.Node) error
 	// Started is the start time of this control node.
 	Started time.Time
 	// ForgetAfter is the time after which a disconnected node is omitted from status.

@@ -45,6 +45,8 @@ type Tokens interface {
 // Registry enrolls nodes, serves their streams and revokes them. A registration binds a name to a key; a
 // certificate alone does not grant access.
 type Registry struct {
+	nextRelease time.Duration // time without a leader; owned by the caller of ReleaseNodes
+
 	options    Options
 	store      *store.Store
 	fleet      *fleet.Fleet

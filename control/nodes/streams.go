@@ -3,6 +3,7 @@ package nodes
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/pyserve/pyserve/control/identity"
@@ -10,10 +11,22 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ErrCannotFollow ends the node streams of a follower that cannot write to disk. Its nodes would otherwise
-// prepare a revision and never be told to commit it.
-var ErrCannotFollow = errors.New("this control node cannot replicate because it cannot write to its disk; " +
-	"connect to another control node")
+// ErrCannotFollow ends the node streams of a control node that cannot store changes. Its nodes would
+// otherwise stay on an old revision.
+var ErrCannotFollow = errors.New("this control node cannot replicate")
+
+func cannotFollow(reason error) error {
+	return fmt.Errorf("%w because %w; connect to another control node", ErrCannotFollow, reason)
+}
+
+// admit returns an error if a registered node should use another control node.
+func (n *Registry) admit(peer identity.Peer) error {
+	if reason := n.leadership.Stalled(); reason != nil {
+		return cannotFollow(reason)
+	}
+	node, _ := n.store.Node(peer.Name)
+	return n.options.Admit(node)
+}
 
 // Serve serves the stream of a registered node until the stream ends or the node is revoked.
 func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
@@ -27,8 +40,8 @@ func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	if err := n.CheckRegistered(peer); err != nil { // revoked before the stream was added
 		return err
 	}
-	if n.leadership.Stalled() {
-		return ErrCannotFollow
+	if err := n.admit(peer); err != nil {
+		return err
 	}
 	// The node's departure is stored after the stream ends, so ignore the stream's cancellation. The store
 	// applies its own deadline.
@@ -80,11 +93,25 @@ func (n *Registry) voucher(peer identity.Peer) []byte {
 // EndRevokedStreams ends the streams of nodes that are no longer registered, or registered with another key.
 func (n *Registry) EndRevokedStreams() { n.streams.CancelIfRejected(n.CheckRegistered) }
 
-// EndStreamsIfStalled closes the streams of directly connected nodes if this control node cannot store the
-// leader's writes, so that the nodes fail over.
-func (n *Registry) EndStreamsIfStalled() {
-	if n.leadership.Stalled() {
-		n.streams.CancelIfRejected(func(identity.Peer) error { return ErrCannotFollow })
+// maxReleaseInterval is the longest that a control node without a leader keeps a node's stream.
+const maxReleaseInterval = 30 * time.Second
+
+// ReleaseNodes closes the streams of the nodes that should use another control node. One goroutine
+// calls it periodically.
+//
+// A control node without a leader cannot tell whether the others have one. It releases its nodes at
+// growing intervals, and serves those that find nothing better.
+func (n *Registry) ReleaseNodes() {
+	n.streams.CancelIfRejected(n.admit)
+
+	leaderless := n.leadership.Leaderless()
+	switch {
+	case leaderless < n.leadership.ElectionWait():
+		n.nextRelease = 0
+	case leaderless >= n.nextRelease:
+		n.nextRelease = leaderless + min(leaderless, maxReleaseInterval)
+		err := cannotFollow(errors.New("it has no leader"))
+		n.streams.CancelIfRejected(func(identity.Peer) error { return err })
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -15,11 +14,8 @@ import (
 )
 
 const (
-	// gossipDelay allows for a member that has just started, or whose peers have.
-	gossipDelay = 20 * time.Second
-	// gossipGrace is how long a member must stay alive to count as reachable. One that can only send rejoins every
-	// few seconds, until the next probe fails.
-	gossipGrace = 10 * time.Second
+	// quorumDelay allows for a control node that is restarting.
+	quorumDelay = 20 * time.Second
 	// replicationDelay allows for a control node that is copying a new site.
 	replicationDelay = 20 * time.Second
 	// updateDelay allows for a node that is still switching to a new revision.
@@ -41,13 +37,56 @@ func (u *update) checkControls() {
 		u.add(&Finding{Kind: NoLeader, Severity: Critical, Title: "The node cannot reach a control node", Detail: effect})
 	}
 	for _, c := range u.Controls {
-		if hasRole(c) && !c.GetReachable() {
+		switch {
+		case c.GetFault() != "":
+			u.add(&Finding{
+				Kind: Replication, Subject: c.GetName(), Severity: Warning,
+				Title: "Control node " + c.GetName() + " does not store changes", Detail: c.GetFault(),
+			})
+		case hasRole(c) && !c.GetReachable():
 			u.add(&Finding{
 				Kind: Control, Subject: c.GetName(), Severity: Warning, Notice: true,
 				Title: "Control node " + c.GetName() + " is unreachable", Detail: c.GetAddress(),
 			})
 		}
 	}
+}
+
+// checkQuorum reports the failed voters if the quorum would not survive another failure.
+func (u *update) checkQuorum() {
+	var voters int
+	var failed []*operatorv1.ControlSummary
+	for _, c := range u.Controls {
+		if c.GetVoter() {
+			voters++
+		}
+		if c.GetVoter() && (!c.GetReachable() || c.GetFault() != "") {
+			failed = append(failed, c)
+		}
+	}
+	working := voters - len(failed)
+	if !u.IsLeader || working > voters/2+1 {
+		return
+	}
+
+	for _, c := range failed {
+		u.addAfter(quorumDelay, &Finding{
+			Kind: QuorumAtRisk, Subject: c.GetName(), Severity: Warning,
+			Title: "One more failed control node would end the quorum",
+			Detail: fmt.Sprintf("%d of %d voters work; repair %s, or stop it for good and run pyservectl control remove %s",
+				working, voters, c.GetName(), quote(c.GetName())),
+		})
+	}
+}
+
+func (u *update) checkStandby() {
+	if u.Standby == "" {
+		return
+	}
+	u.add(&Finding{
+		Kind: RestoredCopy, Severity: Warning, Title: "This restored cluster is not in charge",
+		Detail: u.Standby + "; to replace the original cluster, stop its control nodes and run pyservectl cluster take-over",
+	})
 }
 
 func (u *update) checkCertificates() {
@@ -123,51 +162,6 @@ func (u *update) checkNodes() {
 		notice(NoNodes, Warning, "No node has enrolled yet", "run pyserve node --token-file join-token")
 	case serving == 0:
 		notice(NoNodes, Critical, "No connected node is ready", "disconnected nodes may still serve their last config")
-	}
-}
-
-// checkGossip reports connected members that gossip does not reach. A single node shares nothing with other
-// nodes, so its gossip is only worth a notice.
-func (u *update) checkGossip() {
-	nodes := slices.DeleteFunc(slices.Clone(u.Status.GetNodes()), func(n *operatorv1.NodeStatus) bool {
-		return n.NodeState().IsOffline()
-	})
-	const advice = "open the gossip port for TCP and UDP, and check --gossip and --advertise-gossip"
-	for _, n := range nodes {
-		k := key{Gossip, n.GetName()}
-		broken, c := n.GetGossip() == "suspect" || n.GetGossip() == "dead", u.open[k]
-		if !broken && (c == nil || u.Now.Sub(c.seen) > gossipGrace) {
-			continue
-		}
-		if !broken && c.seen.Sub(c.since) < gossipDelay {
-			u.next[k] = c
-			continue
-		}
-		f := &Finding{
-			Kind: Gossip, Subject: n.GetName(), Severity: Warning, Title: "Gossip does not reach node " + n.GetName(),
-			Detail: "cluster-wide limits and health checks are not shared; " + advice,
-		}
-		if address := n.GetGossipAddress(); address != "" {
-			f.Title += " at " + address
-		}
-		if u.updated.IsZero() { // a one-time check cannot wait for the delay
-			f.Since = n.GetSince()
-		}
-		if len(nodes) == 1 {
-			f.Severity, f.Notice, f.Detail = Info, true, "this matters once there are more nodes; "+advice
-		}
-		if u.addAfter(gossipDelay, f); broken {
-			u.next[k].seen = u.Now
-		}
-	}
-	for _, c := range u.Controls {
-		if c.GetRole() == "follower" && c.GetReachable() && c.GetGossip() == "dead" {
-			host, _, _ := net.SplitHostPort(c.GetAddress())
-			u.addAfter(gossipDelay, &Finding{
-				Kind: Gossip, Subject: c.GetName(), Severity: Warning,
-				Title: "Gossip does not reach control node " + c.GetName() + " on " + host, Detail: advice,
-			})
-		}
 	}
 }
 

@@ -38,6 +38,9 @@ var severities = []string{Critical, Warning, Info}
 // Kinds of problems. RouteFailing, UnmatchedRequests, Gossip, SiteNotReplicated and Rollout can also be notices.
 const (
 	NoLeader          = "no_leader"
+	QuorumAtRisk      = "quorum_at_risk"
+	Replication       = "replication"
+	RestoredCopy      = "restored_copy"
 	Certificate       = "certificate"
 	RouteDown         = "route_down"
 	RouteFailing      = "route_failing"
@@ -71,20 +74,22 @@ var problemKinds = map[string][]string{
 	NoLeader: {Critical}, Certificate: {Critical, Warning}, RouteDown: {Critical}, RouteFailing: {Critical},
 	UnmatchedRequests: {Critical}, Maintenance: {Warning}, DiscoveryStale: {Warning}, Gossip: {Warning},
 	SiteFilesMissing: {Critical}, SiteNotReplicated: {Warning}, ConfigFile: {Warning}, CheckFailed: {Warning},
-	Rollout: {Critical},
+	Rollout: {Critical}, QuorumAtRisk: {Warning}, Replication: {Warning}, RestoredCopy: {Warning},
 }
 
 // listings has the command that lists all subjects of a kind, if it is not "get routes".
 var listings = map[string]string{
 	Certificate: "get certificates", RouteDown: "get backends", Maintenance: "maintenance", DiscoveryStale: "get backends",
 	Endpoint: "get backends", BackendErrors: "top", RouteFailing: "top", Latency: "top", Gossip: "get nodes", Node: "get nodes",
-	SiteFilesMissing: "get nodes", SiteNotReplicated: "get controls",
+	SiteFilesMissing: "get nodes", SiteNotReplicated: "get controls", QuorumAtRisk: "get controls",
+	Replication: "get controls",
 }
 
 // State is what is known about a cluster at one time. Only Now is required: a rule is skipped if its input is
 // missing. The Monitor does not modify the state, and retains parts of it.
 type State struct {
 	Now          time.Time
+	IsLeader     bool // only the leader knows which control nodes are reachable
 	Status       *operatorv1.GetStatusResponse
 	Controls     []*operatorv1.ControlSummary
 	Certificates []*operatorv1.CertificateSummary
@@ -99,6 +104,12 @@ type State struct {
 	NodeSites, ControlSites map[string][]*sitev1.MissingSite
 	// ConfigFiles holds the reason why pyserve run has not applied its file, by connected node.
 	ConfigFiles map[string]string
+	// Unreachable holds the gossip addresses that each connected node cannot reach. ControlGossip holds the
+	// gossip address of each control node.
+	Unreachable   map[string][]string
+	ControlGossip map[string]string
+	// Standby is why a restored cluster leaves the original alone, or "".
+	Standby string
 	// Failed holds the errors of the inputs that could not be read, by the kind of problem that they would reveal.
 	Failed map[string]error
 
@@ -162,6 +173,8 @@ func (m *Monitor) Update(s *State) []*Finding {
 		u.rollout, u.rolloutSeen = s.Rollout.GetRevision(), s.Now
 	}
 	u.checkControls()
+	u.checkQuorum()
+	u.checkStandby()
 	u.checkCertificates()
 	u.checkCRLs()
 	u.checkRoutes()

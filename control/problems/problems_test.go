@@ -418,3 +418,26 @@ func TestAnAutomaticRollbackIsNotACause(t *testing.T) {
 	s.want("route_failing shop", "notice rollout revision 2")
 	s.wantUndo(0, "")
 }
+
+func TestQuorumAtRisk(t *testing.T) {
+	for voters, want := range map[int][]string{
+		3: {"quorum_at_risk c0", "notice control c0"},
+		5: {"notice control c0"},
+	} {
+		s := newSimulation(t)
+		s.IsLeader = true
+		for i := range voters {
+			s.Controls = append(s.Controls,
+				&operatorv1.ControlSummary{Name: fmt.Sprint("c", i), Role: "follower", Voter: true, Reachable: i > 0})
+		}
+		s.Controls[1].Role = "leader"
+
+		s.run(20)
+		s.want("notice control c0")
+		s.run(1)
+		s.want(want...)
+		if voters == 3 && !strings.Contains(s.findings[0].GetDetail(), "pyservectl control remove c0") {
+			t.Errorf("detail = %q, want the command that removes c0", s.findings[0].GetDetail())
+		}
+	}
+}

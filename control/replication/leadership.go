@@ -21,6 +21,10 @@ type Leadership struct {
 	endpoint string // local API endpoint
 	now      func() time.Time
 	since    atomic.Pointer[time.Time] // time leadership began; nil on a follower or until RunLeader records it
+	// lost is when this control node last lost its leader, or nil while it has one. RunLeader records it.
+	lost atomic.Pointer[time.Time]
+	// following is set while the stream to the leader is open.
+	following atomic.Bool
 }
 
 // NewLeadership returns a Leadership, which [Replicas.RunLeader] keeps up to date.
@@ -32,12 +36,15 @@ func NewLeadership(o Options) *Leadership {
 func (l *Leadership) IsLeader() bool { return l.store.IsLeader() }
 
 // Leader returns the leader's endpoint, or "" if there is no leader or this is the leader.
-func (l *Leadership) Leader() string {
+func (l *Leadership) Leader() string { return l.LeaderRecord().Endpoint }
+
+// LeaderRecord is like Leader, but returns the leader's record, or the zero value.
+func (l *Leadership) LeaderRecord() store.Server {
 	leader, ok := l.store.Replica.Leader()
 	if !ok || leader.ID == l.store.Replica.ID() {
-		return ""
+		return store.Server{}
 	}
-	return leader.Endpoint
+	return leader
 }
 
 // ElectionWait returns how long a caller should wait for a new leader.
@@ -66,8 +73,24 @@ func (l *Leadership) IsFollower() bool { return l.Replicated() && !l.store.IsLea
 // its nodes, and it recovers automatically.
 func (l *Leadership) DiskError() error { return l.store.Replica.DiskError() }
 
-// Stalled reports whether this is a follower that cannot store the leader's writes.
-func (l *Leadership) Stalled() bool { return l.store.Replica.DiskError() != nil && l.Leader() != "" }
+// Leaderless returns how long this control node has had no leader. It is zero for a standalone one.
+func (l *Leadership) Leaderless() time.Duration {
+	if lost := l.lost.Load(); lost != nil && l.Replicated() {
+		return time.Since(*lost)
+	}
+	return 0
+}
+
+// Stalled returns why this control node cannot store the writes of a leader that is known to exist, or nil.
+func (l *Leadership) Stalled() error {
+	switch {
+	case l.store.Replica.DiskError() != nil && l.Leader() != "":
+		return errors.New("it cannot write to its disk")
+	case l.following.Load() && l.Leaderless() >= l.ElectionWait():
+		return errors.New("the leader cannot reach its Raft port")
+	}
+	return nil
+}
 
 // LeaderSince returns when this control node became the leader, or the current time if RunLeader has not
 // recorded it yet.

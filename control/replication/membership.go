@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/control/audit"
@@ -49,6 +50,9 @@ type Membership struct {
 	tokens      Tokens
 	rolloutLock *Lock
 	checkJoin   func() error
+
+	mu    sync.Mutex // guards joins
+	joins []surplusJoin
 }
 
 // NewMembership returns a Membership. checkJoin returns an error while joins are blocked.
@@ -96,6 +100,9 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 		return nil, err
 	}
 	if err := m.announcer.put(ctx); err != nil {
+		return nil, err
+	}
+	if err := m.makeRoom(ctx, r.GetName(), int(r.GetExpect())); err != nil {
 		return nil, err
 	}
 	id := store.NewServerID(r.GetName())
@@ -149,7 +156,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	case err != nil:
 		return nil, err
 	}
-	if slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == name }) {
+	if m.hasName(name) {
 		// Revoke first, so that a partial failure leaves no valid certificate.
 		if err := m.revokeCertificate(audit.WithoutNote(ctx), name); err != nil {
 			return nil, fmt.Errorf("remove control node %q: revoke certificate: %w", name, err)
@@ -172,6 +179,11 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	return tokens, err
 }
 
+// hasName reports whether a control node of the cluster has the name.
+func (m *Membership) hasName(name string) bool {
+	return slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == name })
+}
+
 // ControlRevocation returns the name under which a removed control node's certificate is revoked. The name
 // cannot collide with a context name. Version 0.1.0 stores such a revocation but ignores it.
 func ControlRevocation(name string) string { return "control:" + name }
@@ -192,7 +204,7 @@ func (m *Membership) Check(peer identity.Peer) error {
 	}
 	_, removed := m.store.Revocation(ControlRevocation(peer.Name))
 	switch {
-	case !removed || slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == peer.Name }):
+	case !removed || m.hasName(peer.Name):
 		return nil
 	case m.store.IsLeader():
 		return fmt.Errorf("%q: %w", peer.Name, ErrRemoved)
@@ -214,12 +226,13 @@ func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replic
 		return fmt.Errorf("%q: %w", name, ErrRemoved)
 	case !ok: // a follower may not have applied the join yet
 		return fmt.Errorf("%q: %w and has no record of the peer", name, ErrNotLeader)
-	case known.Name != name:
+	case known.Name != name && m.hasName(name):
 		return fmt.Errorf("%q: %w", name, ErrControlNotFound)
 	}
 	if err := m.checkPrevious(ctx, known.Endpoint, r); err != nil {
 		return err
 	}
+	known.Name = name // the default is the host name, which often changes with the address
 	known.RaftAddress, known.Endpoint = r.GetRaftAddress(), r.GetEndpoint()
 	known.GossipAddress, known.Version = r.GetGossipAddress(), r.GetVersion()
 	known.CommandVersion = store.ReportedVersion(r.GetCommandVersion())

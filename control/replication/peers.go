@@ -2,9 +2,11 @@ package replication
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
@@ -23,17 +25,21 @@ var (
 	ErrJoinInterrupted = errors.New("the join was interrupted")
 )
 
-// Peers sends requests to other control nodes. Package api implements it over gRPC.
+// Peers sends requests to other control nodes. Package api implements it over gRPC. A request for a
+// server fails if another control node has its address.
 type Peers interface {
-	// FollowLeader opens a follower stream to the leader at endpoint. The stream closes when ctx is done.
-	FollowLeader(ctx context.Context, endpoint string) (fleet.LeaderStream, error)
+	// FollowLeader opens a follower stream to the leader. The stream closes when ctx is done.
+	FollowLeader(ctx context.Context, leader store.Server) (fleet.LeaderStream, error)
 	// Write appends a command to the leader's log. It returns [store.ErrConflict] or a plain error if the
 	// command is rejected, and may return [store.ErrNotLeader] or [store.ErrOutcomeUnknown].
-	Write(ctx context.Context, endpoint string, command []byte) error
-	// Announce stores this control node's addresses through any peer. It may return [ErrRemoved],
-	// [ErrDuplicateIdentity] or [ErrUnreachable].
+	Write(ctx context.Context, leader store.Server, command []byte) error
+	// Announce stores this control node's addresses through whichever peer is at endpoint. It may return
+	// [ErrRemoved], [ErrDuplicateIdentity] or [ErrUnreachable].
 	Announce(ctx context.Context, endpoint string, m *replicav1.AnnounceRequest) error
-	// Verdicts returns the backend health states reported by the nodes that are connected to the control node at
-	// endpoint.
-	Verdicts(ctx context.Context, endpoint string) ([]*replicav1.NodeVerdict, error)
+	// Verdicts returns the backend health states reported by the nodes that are connected to a server.
+	Verdicts(ctx context.Context, server store.Server) ([]*replicav1.NodeVerdict, error)
+	// Rejection returns why the certificate at a server's endpoint was rejected a moment ago, or nil.
+	Rejection(server store.Server) error
+	// Identify returns the certificate of the control node of this cluster at endpoint. It sends no request.
+	Identify(ctx context.Context, endpoint string) (*x509.Certificate, error)
 }

@@ -47,6 +47,11 @@ func (r *Replicas) RunLeader(ctx context.Context) {
 			r.fleet.DisconnectFollowers()
 			r.logger.Info("this control node is no longer the leader")
 		}
+		if _, led := r.store.Replica.Leader(); led {
+			r.leadership.lost.Store(nil)
+		} else {
+			r.leadership.lost.CompareAndSwap(nil, new(time.Now()))
+		}
 		if leads = now; leads {
 			r.promoteFollowers(ctx)
 		}
@@ -144,10 +149,13 @@ const (
 func (r *Replicas) follow(ctx context.Context, leader store.Server) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	stream, err := r.peers.FollowLeader(ctx, leader.Endpoint)
+	stream, err := r.peers.FollowLeader(ctx, leader)
 	if err != nil {
 		return err
 	}
+	r.leadership.following.Store(true)
+	defer r.leadership.following.Store(false)
+
 	watching := make(chan struct{})
 	go func() {
 		defer close(watching)

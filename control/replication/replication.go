@@ -6,14 +6,16 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
 )
 
 // Options describe the local control node. They are shared by all types in the package.
 type Options struct {
-	Store *store.Store
-	Fleet *fleet.Fleet
+	Store   *store.Store
+	Fleet   *fleet.Fleet
+	Journal *journal.Journal
 
 	Name, Version string
 	// Instance identifies this process, so that a second process running on a copy of the data directory can be

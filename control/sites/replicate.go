@@ -53,7 +53,7 @@ func (m *Manager) Replicate(ctx context.Context, id site.ID) error {
 	results := make(chan error, len(others))
 	for _, server := range others {
 		calls.Go(func() {
-			client, err := m.options.Peers.Sites(server.Endpoint)
+			client, err := m.options.Peers.Sites(server)
 			if err == nil {
 				_, err = client.Replicate(ctx, &sitev1.ReplicateRequest{Site: string(id)})
 			}

@@ -41,7 +41,7 @@ var (
 
 // Peers connects to other control nodes.
 type Peers interface {
-	Sites(endpoint string) (sitev1.SitesClient, error)
+	Sites(server store.Server) (sitev1.SitesClient, error)
 }
 
 // Options configure a [Manager].

@@ -27,7 +27,7 @@ const (
 func (m *Manager) controlSources(ctx context.Context) (sources []sitestore.Peer) {
 	leader, _ := m.options.Store.Replica.Leader()
 	for _, server := range m.others() {
-		client, err := m.options.Peers.Sites(server.Endpoint)
+		client, err := m.options.Peers.Sites(server)
 		send := func(io.Writer, site.ID, site.Selection) error { return err }
 		if err == nil {
 			send = sitestore.Remote(ctx, client.Copy)

@@ -124,7 +124,7 @@ func (s *Backends) verdicts() map[fleet.BackendKey][]fleet.Verdict {
 	for i, other := range others {
 		group.Go(func() {
 			var err error
-			if responses[i], err = peers.Verdicts(ctx, other.Endpoint); err != nil {
+			if responses[i], err = peers.Verdicts(ctx, other); err != nil {
 				s.logger.Debug("cannot get backend states from another control node", "control", other.Name, "error", err)
 			}
 		})

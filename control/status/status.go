@@ -4,9 +4,11 @@ package status
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
@@ -32,6 +35,7 @@ type Options struct {
 	Fleet      *fleet.Fleet
 	Leadership *replication.Leadership
 	Announcer  *replication.Announcer
+	Peers      replication.Peers // nil if there can be no other control nodes
 	Presence   *nodes.Presence
 	Revisions  *deploy.Revisions
 	Waves      *waves.Runner
@@ -82,9 +86,9 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	if active != nil {
 		m.Revision, m.Digest = active.Number, active.Bundle.Digest().String()
 	}
-	gossip := replication.GossipStates(s.options.Members)
 	present, served, partial := 0, 0, s.options.Leadership.IsFollower()
 	nodes := s.options.Presence.Nodes()
+	gossip := s.gossipStates(nodes)
 	for _, node := range nodes {
 		row := nodeStatus(node, expected(candidate, node.Name, active), gossip[node.Name])
 		addMainListener(row, active)
@@ -106,6 +110,29 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	m.Converged = present > 0 && served == present && candidate == nil
 	noteLoopbackGossip(m, nodes, append(s.options.Store.Replica.OtherServers(), s.options.Announcer.Record()))
 	return m
+}
+
+// gossipStates returns this control node's view of the nodes in gossip. If most nodes cannot reach
+// this control node, its view says nothing about them, and a node that sees other nodes is alive.
+func (s *Status) gossipStates(nodes []fleet.Node) map[string]string {
+	states := replication.GossipStates(s.options.Members)
+	own := s.options.Announcer.Record().GossipAddress
+	connected, cutOff := 0, 0
+	for _, n := range nodes {
+		if n.Connected {
+			connected++
+			if slices.Contains(n.Status.GetUnreachable(), own) {
+				cutOff++
+			}
+		}
+	}
+
+	for _, n := range nodes {
+		if 2*cutOff > connected && n.Connected && n.Status.GetHasPeers() {
+			states[n.Name] = "alive"
+		}
+	}
+	return states
 }
 
 // expected returns the revision that a node should serve, which can differ from the active one during a wave
@@ -255,9 +282,9 @@ func (s *Status) Controls() []*operatorv1.ControlSummary {
 	leader, _ := s.options.Store.Replica.Leader()
 	voters, gossip := s.options.Store.Replica.Voters(), replication.GossipStates(s.options.Controls)
 	applied, _ := s.options.Store.Replica.Applied()
-	followers := map[string]uint64{}
+	followers := map[string]fleet.Follower{}
 	for _, f := range s.options.Fleet.Followers() {
-		followers[f.ID] = f.Applied
+		followers[f.ID] = f
 	}
 	own := s.options.Announcer.Record()
 	rows := []*operatorv1.ControlSummary{}
@@ -270,11 +297,35 @@ func (s *Status) Controls() []*operatorv1.ControlSummary {
 		if server.ID == leader.ID {
 			row.Role = "leader"
 		}
-		if index, ok := followers[server.ID]; ok && index < applied {
-			row.Lag = applied - index
+		f, connected := followers[server.ID]
+		if connected && f.Applied < applied {
+			row.Lag = applied - f.Applied
 		}
+		row.Fault = cmp.Or(f.DiskError, s.fault(server, connected || row.Gossip == "alive"))
 		rows = append(rows, row)
 	}
 	slices.SortFunc(rows, func(a, b *operatorv1.ControlSummary) int { return cmp.Compare(a.GetName(), b.GetName()) })
 	return rows
+}
+
+// blockedAfter is how long the heartbeats to a running control node may fail. It exceeds the time
+// that gossip and the follower's stream need to notice a crash.
+const blockedAfter = 15 * time.Second
+
+// fault returns why the leader cannot replicate to a control node that seems to be running, or "".
+func (s *Status) fault(server store.Server, running bool) string {
+	since, silent := s.options.Store.Replica.SilentSince(server.ID)
+	if !silent {
+		return ""
+	}
+	if err := s.options.Peers.Rejection(server); errors.Is(err, identity.ErrWrongControl) {
+		return fmt.Sprintf("at %s, %v", server.Endpoint, err)
+	} else if err != nil {
+		return fmt.Sprintf("the control node at %s belongs to another cluster, or has an invalid certificate", server.Endpoint)
+	}
+	if running && time.Since(since) >= blockedAfter {
+		return fmt.Sprintf("the leader cannot reach its Raft address %s; "+
+			"open that port, and check --raft and --advertise-raft", server.RaftAddress)
+	}
+	return ""
 }

@@ -205,6 +205,14 @@ func (r *Restoration) Bundle() *bundle.Bundle {
 	return r.state.active.bundle
 }
 
+// Endpoints returns the API addresses of the control nodes at the time of the backup.
+func (r *Restoration) Endpoints() (endpoints []string) {
+	for _, server := range sorted(r.state.servers) {
+		endpoints = append(endpoints, server.Endpoint)
+	}
+	return endpoints
+}
+
 // Active returns the backup's active revision, or nil if it has none.
 func (r *Restoration) Active() *Snapshot {
 	if v := r.state.active; v != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,10 +32,10 @@ const (
 // Network connects the replicas of a store. Both functions must authenticate the peer as a control node of
 // this cluster.
 type Network struct {
-	// Listen opens the raft listener.
-	Listen func() (net.Listener, error)
-	// Dial connects to a peer's raft listener.
-	Dial func(address string, timeout time.Duration) (net.Conn, error)
+	// Listen opens the raft listener of the server with this ID. It is called before Dial.
+	Listen func(id string) (net.Listener, error)
+	// Dial connects to a peer's raft listener. It must fail if another server has that address.
+	Dial func(to Server, timeout time.Duration) (net.Conn, error)
 }
 
 // engine is a raft instance and its transport. It is replaced when a second control node joins, because a
@@ -46,31 +47,36 @@ type engine struct {
 	isLeader atomic.Bool            // set once the leader has applied all earlier commits
 	stop     chan struct{}
 	group    sync.WaitGroup
+	// silent maps the ID of each server whose heartbeats fail to the time.Time of its last response.
+	silent sync.Map
 }
 
 type streamLayer struct {
 	net.Listener
-	dial func(address string, timeout time.Duration) (net.Conn, error)
+	machine *machine
+	dial    func(to Server, timeout time.Duration) (net.Conn, error)
+}
+
+// ServerAddr implements raft.ServerAddressProvider. The raft configuration holds only IDs. The result
+// is the key of raft's connection pool, so it has both the ID and the current address.
+func (s streamLayer) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
+	server, _ := s.machine.server(string(id))
+	return raft.ServerAddress(string(id) + "@" + server.RaftAddress), nil
 }
 
 // Dial implements raft.StreamLayer.
 func (s streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	conn, err := s.dial(string(address), timeout)
+	id := string(address[:strings.LastIndexByte(string(address), '@')])
+	server, ok := s.machine.server(id)
+	if !ok {
+		return nil, errors.New("unknown server address")
+	}
+
+	conn, err := s.dial(server, timeout)
 	if err != nil {
 		return nil, err
 	}
 	return &progressConn{Conn: conn}, nil
-}
-
-// addressProvider resolves server IDs to current addresses. The raft configuration holds only IDs.
-type addressProvider struct{ machine *machine }
-
-// ServerAddr implements raft.ServerAddressProvider.
-func (a addressProvider) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
-	if server, ok := a.machine.server(string(id)); ok {
-		return raft.ServerAddress(server.RaftAddress), nil
-	}
-	return "", errors.New("unknown server address")
 }
 
 func (r *Replica) raftConfig(network bool) *raft.Config {
@@ -101,8 +107,9 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 	_, transport := raft.NewInmemTransport(raft.ServerAddress(r.id))
 	over := raft.Transport(transport)
 	if e.network {
+		layer := streamLayer{l, r.machine, r.options.Network.Dial}
 		e.conns = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			ServerAddressProvider: addressProvider{r.machine}, Logger: conf.Logger, Stream: streamLayer{l, r.options.Network.Dial},
+			ServerAddressProvider: layer, Logger: conf.Logger, Stream: layer,
 			MaxPool: maxPooledConns, MaxRPCsInFlight: 1, Timeout: rpcTimeout, MsgpackUseNewTimeFormat: true,
 		})
 		over = e.conns
@@ -117,6 +124,7 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 	}
 	observed := make(chan raft.Observation, 1)
 	observer := raft.NewObserver(observed, false, func(o *raft.Observation) bool {
+		e.observeHeartbeats(o) // here, because the channel drops observations
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})
@@ -129,6 +137,29 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 		e.group.Go(func() { r.saveCommittedLoop(e) })
 	}
 	return e, nil
+}
+
+func (e *engine) observeHeartbeats(o *raft.Observation) {
+	switch o := o.Data.(type) {
+	case raft.FailedHeartbeatObservation:
+		e.silent.Store(string(o.PeerID), o.LastContact)
+	case raft.ResumedHeartbeatObservation:
+		e.silent.Delete(string(o.PeerID))
+	case raft.LeaderObservation:
+		e.silent.Clear()
+	}
+}
+
+// SilentSince returns when a server that fails the leader's heartbeats last responded, or when this
+// replica became the leader if that is later. It returns false on a follower.
+func (r *Replica) SilentSince(id string) (time.Time, bool) {
+	e, err := r.leaderEngine()
+	if err != nil {
+		return time.Time{}, false
+	}
+	value, _ := e.silent.Load(id)
+	since, silent := value.(time.Time)
+	return since, silent
 }
 
 // campaign starts an election now instead of after the heartbeat timeout. raft has no such call,

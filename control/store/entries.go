@@ -64,8 +64,11 @@ const (
 // omittedPrefixes lists the key prefixes excluded from backups. By the time of a restore, the ACME server has
 // discarded orders and challenges and would count requests for them as failures. A restore must not reinstate a
 // rotated key. A rollout cannot resume because backups lack its staged content. Discovered endpoints would be
-// out of date.
-var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefix, DiscoveredPrefix}
+// out of date. The state of a restore concerns only the cluster that performed it.
+var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefix, DiscoveredPrefix, RestorePrefix}
+
+// RestorePrefix is the key prefix for the state of a restored cluster.
+const RestorePrefix = "restore/"
 
 // outOfServicePrefixes lists the key prefixes for backend drains, maintenance mode and services. These entries
 // are restored only if the store was lost; otherwise, a missing entry means that an operator has removed it.
@@ -215,7 +218,8 @@ func entryDigest(value []byte) []byte {
 // [ErrConflict] unless the current value is previous (nil for a new entry). It returns [ErrTooOld] if any
 // control node lacks support for entries.
 //
-// Backups omit keys that start with "challenge/", "acme/order/", "key/", "rollout/" or "discovered/".
+// Backups omit keys that start with "challenge/", "acme/order/", "key/", "rollout/", "discovered/" or
+// "restore/".
 func (s *Store) PutEntry(ctx context.Context, key string, value, previous []byte) error {
 	m := &storev1.PutEntry{Entry: Entry{Key: key, Value: value}.toProto(), Replaces: entryDigest(previous)}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_PutEntry{PutEntry: m}}); err != nil {

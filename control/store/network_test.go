@@ -15,12 +15,12 @@ import (
 func testNetwork(network *memnet.Network, address string) *Network {
 	host, _, _ := net.SplitHostPort(address)
 	return &Network{
-		Listen: func() (net.Listener, error) {
+		Listen: func(string) (net.Listener, error) {
 			l, err := network.Listen(address)
 			return resettingListener{l, network}, err
 		},
-		Dial: func(to string, _ time.Duration) (net.Conn, error) {
-			return network.Dialer(host)(context.Background(), to)
+		Dial: func(to Server, _ time.Duration) (net.Conn, error) {
+			return network.Dialer(host)(context.Background(), to.RaftAddress)
 		},
 	}
 }

@@ -137,7 +137,7 @@ func (r *Replica) listen() (net.Listener, error) {
 	if r.options.Network == nil {
 		return nil, errors.New("cluster has multiple control nodes, but no network is configured")
 	}
-	return r.options.Network.Listen()
+	return r.options.Network.Listen(r.id)
 }
 
 // awaitLeadership waits until this server is the leader and has applied its log.

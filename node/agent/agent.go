@@ -63,6 +63,8 @@ type Options struct {
 	BootID string
 	// Gossip optionally returns the node's gossip address for status reports.
 	Gossip func() string
+	// Unreachable optionally returns, for status reports, the gossip addresses that do not respond.
+	Unreachable func() []string
 	// ConfigFileError optionally returns, for status reports, why this process's config file is not applied.
 	ConfigFileError func(served *fleetv1.Release) string
 	// OnIdentity, if non-nil, is called when a stream opens and when a new voucher or new gossip or release keys
@@ -72,7 +74,7 @@ type Options struct {
 	// with false when a control node accepts this process again.
 	OnCopied func(copied bool)
 	// Peers optionally returns the cluster members that serve a release. The agent fetches releases from them
-	// while no control node is reachable.
+	// while no control node is reachable, or while its control node does not deliver them.
 	Peers func() []Peer
 	// Ephemeral asks the control node to unregister the node as soon as it disconnects.
 	Ephemeral bool
@@ -94,7 +96,7 @@ type Options struct {
 }
 
 // Agent connects a node to the control plane. A single goroutine calls Boot, then Run or RunDegraded. Other
-// goroutines may call only Stopping, Control, Controls, Served, BundleForPeers, PeerIdentity, PeerFetches and
+// goroutines may call only Stopping, Control, Controls, Served, MayFetch, PeerIdentity, PeerFetches and
 // StaleEndpoints.
 type Agent struct {
 	options   Options
@@ -113,6 +115,10 @@ type Agent struct {
 	disk diskState
 	// disconnectedSince is when the last stream was lost, or zero while connected.
 	disconnectedSince time.Time
+	// session is the open stream, or nil.
+	session *session
+	// foreignAt holds the last time at which each control address belonged to another cluster.
+	foreignAt map[string]time.Time
 	// sourcePeer is the peer that supplied the active release, if any.
 	sourcePeer string
 
@@ -130,9 +136,8 @@ type Agent struct {
 	endpoints         endpointState
 	// identityUnsaved is set while the identity on disk is stale.
 	identityUnsaved bool
-	// unregistered is set if the control node no longer accepts the node's identity; revoked is set if that
-	// happened while the node was connected.
-	unregistered, revoked bool
+	// revoked is set if the control node stopped accepting the node's identity while it was connected.
+	revoked bool
 	// certificateRejected is set if the certificate must be renewed before the next connection.
 	certificateRejected bool
 	// foreign is set while the node serves a bundle from its previous cluster.
@@ -164,6 +169,7 @@ func New(o Options) (*Agent, error) {
 	rand.Read(boot)
 	a := &Agent{options: o, bootID: cmp.Or(o.BootID, hex.EncodeToString(boot)), loggedErrors: map[string]string{}}
 	a.sites.store, a.sites.collect = o.Sites, make(chan struct{}, 1)
+	a.foreignAt = map[string]time.Time{}
 	a.issued.version = &fleetv1.IssuedVersion{}
 	a.endpoints.lists, a.endpoints.version = map[string]*endpointlist.List{}, &fleetv1.EndpointVersion{}
 	a.endpoints.file.path = filepath.Join(o.DataDir, endpointFileName)
@@ -252,27 +258,21 @@ func (a *Agent) Run(ctx context.Context) {
 	}()
 	var round controlRound
 	for ctx.Err() == nil {
-		to, err := round.connect(ctx, a.logConnectionError, a.options.Controls, a.identity.Load().Controls, a.gossipControls())
+		known := a.Controls()
+		to, err := round.connect(ctx, a.logConnectionError, known)
 		a.pause.shortest = 0
 		if round.several {
 			a.pause.shortest = alternativePause
 		}
 		if err == nil {
-			if err = a.runSession(ctx, to); err != nil && to.foreign.Load() {
-				err = errForeignControl
-			}
+			err = a.runSession(ctx, to)
 			to.Close()
 		}
 		if ctx.Err() != nil || a.isReplaced() {
 			return
 		}
-		if a.options.Ephemeral && a.options.Token != "" && to != nil && a.unregistered && !a.revoked {
-			if err = a.enrollAgain(ctx, to); err == nil {
-				continue
-			}
-		}
-		if errors.Is(err, errForeignControl) && a.options.Token != "" {
-			if err = a.joinCluster(ctx, to, err); err == nil {
+		if to != nil {
+			if err = a.enrollIfLost(ctx, &round, known, to, err); err == nil {
 				continue
 			}
 		}
@@ -328,14 +328,13 @@ const unregisterDelay = 5 * time.Second
 
 // runSession opens a stream and serves it until it fails or ctx is done.
 func (a *Agent) runSession(ctx context.Context, to *established) error {
-	a.unregistered = false
 	conn, err := a.dial(to)
 	if err != nil {
 		return err
 	}
 	defer func() { conn.Close() }()
 	if a.expired() {
-		if err := a.renewExpired(ctx, conn); err != nil {
+		if err := a.renewExpired(ctx, to, conn); err != nil {
 			return err
 		}
 		conn.Close()
@@ -359,8 +358,9 @@ func (a *Agent) runSession(ctx context.Context, to *established) error {
 	err = c.run(ctx)
 	// Trust the control node's verdict on certificate expiry, since its clock may be ahead of ours.
 	a.certificateRejected = status.Code(err) == codes.Unauthenticated
-	a.unregistered = status.Code(err) == codes.PermissionDenied
-	a.revoked = a.revoked || a.unregistered && !c.welcomed.IsZero() && a.options.Now().Sub(c.welcomed) > unregisterDelay
+	to.welcomed = !c.welcomed.IsZero()
+	to.unregistered = status.Code(err) == codes.PermissionDenied
+	a.revoked = a.revoked || to.unregistered && to.welcomed && a.options.Now().Sub(c.welcomed) > unregisterDelay
 	if status.Code(err) == codes.AlreadyExists {
 		a.identityInUse()
 	}

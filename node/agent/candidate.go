@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"context"
+	"errors"
 	"fmt"
 
 	"github.com/pyserve/pyserve/config/bundle"
@@ -102,12 +104,18 @@ func (a *Agent) Served() (*fleetv1.Release, *bundle.Bundle) {
 	return served.release, served.bundle
 }
 
-// BundleForPeers is like Served, but returns nil while a control node is connected. Peers should then use the
-// control node, which knows which nodes are revoked. It is safe for concurrent use.
-func (a *Agent) BundleForPeers() (*fleetv1.Release, *bundle.Bundle) {
-	served := a.served.Load()
-	if served == nil || a.connected.Load() {
-		return nil, nil
+// MayFetch returns an error unless a peer may fetch the active bundle. While a control node is connected, it
+// must confirm that the peer is not revoked. It is safe for concurrent use.
+func (a *Agent) MayFetch(ctx context.Context, name string, keyHash [32]byte) error {
+	if !a.connected.Load() {
+		return nil
 	}
-	return served.release, served.bundle
+	conn := a.sites.control.Load()
+	if conn == nil {
+		return errors.New("the node is changing its control node")
+	}
+
+	request := &fleetv1.CheckNodeRequest{Name: name, KeyHash: keyHash[:]}
+	_, err := fleetv1.NewFleetClient(conn).CheckNode(ctx, request)
+	return plainError(err)
 }

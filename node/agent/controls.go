@@ -25,6 +25,33 @@ type controlRound struct {
 	silent map[string]bool
 	// several is set if more than one control node is known.
 	several bool
+	// replies holds the last reply from each address since a control node last accepted the node.
+	replies map[string]reply
+}
+
+// reply is the result of an attempt to use a control address.
+type reply uint8
+
+const (
+	untried     reply = iota
+	unreachable       // no control node responded
+	foreign           // the control node belongs to another cluster
+	rejected          // it belongs to this cluster, and does not accept the node
+	busy              // it may accept the node later
+)
+
+func (c *controlRound) setReply(address string, r reply) {
+	if c.replies == nil {
+		c.replies = map[string]reply{}
+	}
+	c.replies[address] = r
+}
+
+// only reports whether every address has given one of the replies.
+func (c *controlRound) only(addresses []string, replies ...reply) bool {
+	return !slices.ContainsFunc(addresses, func(address string) bool {
+		return !slices.Contains(replies, c.replies[address])
+	})
 }
 
 // next returns the control node addresses not yet tried in this round, in dialing order. A new round avoids
@@ -71,6 +98,10 @@ func (c *controlRound) record(address string, responded bool) {
 type established struct {
 	*dialer.Connection
 	foreign atomic.Bool // the last handshake presented an untrusted CA
+	trusted atomic.Bool // the last handshake succeeded
+
+	welcomed     bool // the control node accepted the stream
+	unregistered bool // it ended the stream because it does not know the node's key
 }
 
 // connect dials the control node addresses for this round and returns the first connection established. It calls
@@ -84,6 +115,7 @@ func (c *controlRound) connect(
 		if err != nil {
 			c.record(addresses[i], false)
 			if !errors.Is(err, dialer.ErrSuperseded) && ctx.Err() == nil {
+				c.setReply(addresses[i], unreachable)
 				failed(addresses[i], err)
 			}
 		}

@@ -185,6 +185,7 @@ func (a *Agent) notes() []string {
 	}
 	notes = append(notes, a.issuedNotes()...)
 	notes = append(notes, a.endpoints.file.notes()...)
+	notes = append(notes, a.foreignNotes()...)
 	if a.foreign {
 		notes = append(notes, "serving the last configuration of its previous cluster")
 	}

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cluster/dialer"
 	"github.com/pyserve/pyserve/cluster/trust/alpn"
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/cluster/trust/skew"
@@ -52,8 +54,8 @@ type RefusedError struct {
 func (e *RefusedError) Error() string { return e.Reason }
 
 // Enroll exchanges the join token for an identity and saves it in DataDir. While no control node is
-// reachable, it retries with backoff until ctx is done. It returns a [*RefusedError] if the node is rejected
-// or the token belongs to another cluster.
+// reachable, it retries with backoff until ctx is done. It returns a [*RefusedError] once every address has
+// been tried, if the node is rejected or the token belongs to none of the clusters.
 func Enroll(ctx context.Context, o EnrollOptions) (*Identity, error) {
 	o.Token = strings.TrimSpace(o.Token)
 	if err := checkToken(o.Token); err != nil {
@@ -74,19 +76,20 @@ func Enroll(ctx context.Context, o EnrollOptions) (*Identity, error) {
 		reasons[address] = err.Error()
 		o.Logger.Log(ctx, level, "cannot enroll yet; retrying", "control", address, "error", err)
 	}
+	var refusal *RefusedError // preferably from the token's cluster
 	for {
-		control, err := round.connect(ctx, failed, o.Controls)
+		id, err := enrollOnce(ctx, &round, keyPEM, request, o, failed)
 		if err == nil {
-			var id *Identity
-			id, err = enrollAt(ctx, control, keyPEM, request, o)
-			control.Close()
-			if err == nil || errors.As(err, new(*RefusedError)) {
-				return id, err
-			}
-			if ctx.Err() == nil {
-				failed(control.Address, err)
-			}
+			return id, nil
 		}
+		if refused, ok := errors.AsType[*RefusedError](err); ok && (refusal == nil || !refused.foreign) {
+			refusal = refused
+		}
+		if round.only(o.Controls, foreign) ||
+			refusal != nil && !refusal.foreign && round.only(o.Controls, rejected, foreign, unreachable) {
+			return nil, refusal
+		}
+
 		if o.OnRetry != nil {
 			o.OnRetry()
 		}
@@ -94,6 +97,78 @@ func Enroll(ctx context.Context, o EnrollOptions) (*Identity, error) {
 			return nil, err
 		}
 	}
+}
+
+// enrollOnce tries the next control address, and records its reply.
+func enrollOnce(
+	ctx context.Context, round *controlRound, keyPEM string, request []byte, o EnrollOptions,
+	failed func(address string, err error),
+) (*Identity, error) {
+	control, err := round.connect(ctx, failed, o.Controls)
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
+
+	var id *Identity
+	if o.Token, err = agreedToken(ctx, o); err == nil {
+		id, err = enrollAt(ctx, control, keyPEM, request, o)
+	}
+	if err == nil {
+		return id, nil
+	}
+
+	refused, isRefusal := errors.AsType[*RefusedError](err)
+	switch {
+	case !isRefusal:
+		round.setReply(control.Address, unreachable)
+	case refused.foreign:
+		round.setReply(control.Address, foreign)
+	default:
+		round.setReply(control.Address, rejected)
+	}
+	if ctx.Err() == nil && (!isRefusal || len(o.Controls) > 1) {
+		failed(control.Address, err)
+	}
+	return nil, err
+}
+
+// agreementTimeout is the time for all control addresses to prove that they know a pre-shared token.
+const agreementTimeout = 2 * time.Second
+
+// agreedToken pins a pre-shared token to the cluster that most control addresses belong to. A
+// reinstalled control node creates an empty cluster that accepts the same token.
+func agreedToken(ctx context.Context, o EnrollOptions) (string, error) {
+	token, err := preshared.Parse(preshared.Join, o.Token)
+	if preshared.IsPinned(o.Token) || len(o.Controls) < 2 || err != nil {
+		return o.Token, nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, agreementTimeout)
+	defer cancel()
+	pins := make(chan string, len(o.Controls))
+	var proofs sync.WaitGroup
+	for _, address := range o.Controls {
+		proofs.Go(func() {
+			if proved, err := token.Verify(ctx, address, dialer.Dial); err == nil {
+				pins <- token.Pinned(proved.GetAuthority())
+			}
+		})
+	}
+	proofs.Wait()
+	close(pins)
+
+	total := len(pins)
+	votes := map[string]int{}
+	for pin := range pins {
+		if votes[pin]++; 2*votes[pin] > total {
+			return pin, nil
+		}
+	}
+	if total == 0 {
+		return o.Token, nil // enrollAt reports the reason
+	}
+	return "", errors.New("the addresses in --control belong to different clusters, and none has a majority")
 }
 
 func enrollAt(ctx context.Context, control *established, keyPEM string, request []byte, o EnrollOptions) (*Identity, error) {
@@ -196,7 +271,10 @@ func pinnedToken(ctx context.Context, control *established, token string) (strin
 	proved, err := chosen.Verify(ctx, control.Address, control.Dial)
 	var refused *preshared.RefusedError
 	if errors.As(err, &refused) {
-		return "", &RefusedError{Reason: fmt.Sprintf("control node at %s: %s", control.Address, refused.Reason)}
+		return "", &RefusedError{
+			Reason:  fmt.Sprintf("control node at %s: %s", control.Address, refused.Reason),
+			foreign: true,
+		}
 	}
 	if err != nil {
 		return "", err

@@ -340,6 +340,7 @@ type testOptions struct {
 	welcomed    func(*Identity) error
 	peers       func() []Peer
 	copied      func(bool)
+	token       string
 }
 
 // newTestAgent creates and boots a node and its agent on a dedicated port.
@@ -369,7 +370,7 @@ func newTestAgent(t *testing.T, s *fakeControl, o testOptions) *testAgent {
 		}
 	})
 	r.Agent, err = New(Options{
-		Node: r.node, Identity: o.identity, Controls: o.controls, DataDir: o.dir, Version: "test",
+		Node: r.node, Identity: o.identity, Controls: o.controls, DataDir: o.dir, Version: "test", Token: o.token,
 		Gossip: func() string {
 			return "127.0.0.1:7946"
 		}, OnIdentity: o.welcomed, Peers: o.peers, OnCopied: o.copied, Logger: r.log.Logger(), Now: o.now,

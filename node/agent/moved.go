@@ -1,12 +1,17 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"maps"
+	"slices"
+	"time"
 
 	"google.golang.org/grpc/credentials"
 
@@ -25,10 +30,75 @@ func (a *Agent) controlCredentials(to *established) credentials.TransportCredent
 	verify := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		err := verify(state)
+		to.trusted.Store(err == nil)
 		to.foreign.Store(errors.As(err, new(x509.UnknownAuthorityError)))
 		return err
 	}
 	return credentials.NewTLS(config)
+}
+
+const (
+	// leaveDelay is how long a node waits for unreachable control nodes before it joins another cluster.
+	// They may only be restarting.
+	leaveDelay = time.Minute
+	// foreignNoteTime is how long status reports an address of another cluster. A connected node does not
+	// try the address again.
+	foreignNoteTime = 10 * time.Minute
+)
+
+// enrollIfLost records why a session ended. It enrolls the node again if no known address can serve it,
+// and returns nil then. Otherwise it returns the error to log. One reply never decides, because the
+// machine at one address may have been reinstalled.
+func (a *Agent) enrollIfLost(ctx context.Context, round *controlRound, known []string, to *established, err error) error {
+	if to.welcomed {
+		clear(round.replies)
+	}
+	away := a.recordForeign(to)
+	switch {
+	case to.foreign.Load():
+		round.setReply(to.Address, foreign)
+		lost := round.only(known, foreign) || away >= leaveDelay && round.only(known, foreign, unreachable)
+		controlAlive := a.options.ControlAlive != nil && a.options.ControlAlive()
+		if lost && !controlAlive && a.options.Token != "" {
+			return a.joinCluster(ctx, to, errForeignControl)
+		}
+		return errForeignControl
+	case to.unregistered:
+		round.setReply(to.Address, rejected)
+		mayEnroll := a.options.Ephemeral && a.options.Token != "" && !a.revoked
+		if mayEnroll && round.only(known, rejected, foreign, unreachable) {
+			return a.enrollAgain(ctx, to)
+		}
+	case to.trusted.Load():
+		round.setReply(to.Address, busy)
+	default:
+		round.setReply(to.Address, unreachable)
+	}
+	return cmp.Or(err, io.EOF)
+}
+
+// recordForeign updates foreignAt, and returns how long the node has been disconnected.
+func (a *Agent) recordForeign(to *established) time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	now := a.options.Now()
+	if to.foreign.Load() {
+		a.foreignAt[to.Address] = now
+	}
+	return now.Sub(a.disconnectedSince)
+}
+
+// foreignNotes returns a status note for each address that recently belonged to another cluster. The
+// caller holds mu.
+func (a *Agent) foreignNotes() (notes []string) {
+	maps.DeleteFunc(a.foreignAt, func(address string, at time.Time) bool {
+		return a.options.Now().Sub(at) > foreignNoteTime || address == a.Control()
+	})
+	for _, address := range slices.Sorted(maps.Keys(a.foreignAt)) {
+		notes = append(notes, fmt.Sprintf("the control node at %s belongs to another cluster; "+
+			"if it was reinstalled, start it with --join and an empty --data-dir", address))
+	}
+	return notes
 }
 
 // joinCluster enrolls the node with a control node whose CA is untrusted, provided that the join token
@@ -58,6 +128,7 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.identity.Store(fresh)
+	clear(a.foreignAt)
 	if fresh.ClusterID != old.ClusterID {
 		a.foreign, a.disk.epoch = true, 0
 		a.issued.version = &fleetv1.IssuedVersion{} // the old cluster's entries stay in use until replaced

@@ -52,6 +52,11 @@ type prepared struct {
 func (s *session) discard() {
 	s.offer = nil
 	s.stopDownload()
+	s.discardPrepared()
+}
+
+// discardPrepared drops the prepared candidate. Any goroutine that holds Agent.mu may call it.
+func (s *session) discardPrepared() {
 	if s.prepared == nil {
 		return
 	}

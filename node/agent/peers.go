@@ -29,6 +29,9 @@ const (
 	// is longer than a typical control node restart. A node without a bundle waits only emptyFallbackDelay.
 	peerFallbackDelay  = 5 * time.Second
 	emptyFallbackDelay = time.Second
+	// behindDelay is the time a connected node waits for a revision that its peers serve. Its control node
+	// normally delivers it within milliseconds, but may be cut off from the leader.
+	behindDelay = 5 * time.Second
 	// followInterval is the peer polling interval. followJitter spreads out nodes that see a new revision at
 	// the same time.
 	followInterval = 500 * time.Millisecond
@@ -84,12 +87,14 @@ func (a *Agent) PeerIdentity() peer.Identity {
 	return peer.Identity{ClusterID: id.ClusterID, Certificate: id.pair, Authorities: id.pool, ReleaseKeys: id.ReleaseKeys()}
 }
 
-// peerFollower fetches releases from peers while no control node is reachable. It is owned by one goroutine,
+// peerFollower fetches releases from peers while no control node delivers them. It is owned by one goroutine,
 // so each bundle is fetched only once.
 type peerFollower struct {
-	agent    *Agent
-	pause    reconnectDelay
-	nextPoll time.Time // earliest time of the next attempt
+	agent      *Agent
+	pause      reconnectDelay
+	behind     time.Time     // since when peers have served a newer release, or zero
+	behindWith *servedBundle // what the node served then
+	nextPoll   time.Time     // earliest time of the next attempt
 	// distrusted holds the peers that sent invalid data, by name.
 	distrusted map[string]distrust
 	keys       [][]byte         // release keys in use when distrusted was populated
@@ -128,35 +133,49 @@ func (a *Agent) followPeers(ctx context.Context) {
 	}
 }
 
-// controlUnreachable reports whether the control nodes have been unreachable long enough to use peers. The caller
-// holds mu.
-func (a *Agent) controlUnreachable() bool {
+// needsPeers reports whether the node has waited long enough for a control node. The caller holds Agent.mu.
+func (f *peerFollower) needsPeers() bool {
+	a := f.agent
+	now := a.options.Now()
+	behind := !f.behind.IsZero() && now.Sub(f.behind) >= behindDelay
+	if s := a.session; s != nil {
+		// A node that is receiving a bundle or has refused one is not waiting for its control node.
+		waiting := s.offer == nil && s.download == nil && a.refusals == nil
+		return !a.replaced && waiting && behind
+	}
+
 	wait := peerFallbackDelay
 	if a.appliedBundle == nil {
 		wait = emptyFallbackDelay
 	}
-	return !a.replaced && !a.disconnectedSince.IsZero() && a.options.Now().Sub(a.disconnectedSince) >= wait
+	return !a.replaced && (behind || now.Sub(a.disconnectedSince) >= wait)
 }
 
-// poll fetches a newer release from some of the peers that advertise it. It does so only while the control node
-// is unreachable.
+// poll fetches a newer release from some of the peers that advertise it, if the node needs them.
 func (f *peerFollower) poll(ctx context.Context) {
 	a := f.agent
 	now := a.options.Now()
-	a.mu.Lock()
-	away := a.controlUnreachable()
-	a.mu.Unlock()
 	if keys := a.identity.Load().ReleaseKeys(); !slices.EqualFunc(f.keys, keys, bytes.Equal) {
 		clear(f.distrusted) // their releases may have been signed with a key that was unknown until now
 		f.keys = keys
 	}
-	if !away || now.Before(f.nextPoll) {
-		return
-	}
+
 	nodes := f.newerPeers(now)
 	if len(nodes) == 0 {
+		f.behind = time.Time{}
 		return
 	}
+	served := a.served.Load()
+	if f.behind.IsZero() || served != f.behindWith { // a node that keeps up with many applies is not behind
+		f.behind, f.behindWith = now, served
+	}
+	a.mu.Lock()
+	needed := f.needsPeers()
+	a.mu.Unlock()
+	if !needed || now.Before(f.nextPoll) {
+		return
+	}
+
 	if backoff.Sleep(ctx, rand.N(followJitter)) != nil {
 		return
 	}
@@ -169,9 +188,12 @@ func (f *peerFollower) poll(ctx context.Context) {
 
 // newerPeers returns a random subset of the peers that advertise an acceptable release.
 func (f *peerFollower) newerPeers(now time.Time) (nodes []peer.Node) {
-	for _, p := range f.agent.options.Peers() {
+	peers := f.agent.options.Peers()
+	f.agent.mu.Lock()
+	defer f.agent.mu.Unlock()
+	for _, p := range peers {
 		claimed := &fleetv1.Release{Epoch: p.Epoch, Revision: p.Revision}
-		if now.Before(f.distrusted[p.Name].until) || p.Revision == 0 || f.agent.checkRelease(claimed) != nil {
+		if now.Before(f.distrusted[p.Name].until) || p.Revision == 0 || f.agent.checkReleaseLocked(claimed) != nil {
 			continue
 		}
 		nodes = append(nodes, peer.Node{Name: p.Name, Address: p.Address})
@@ -258,15 +280,22 @@ func (f *peerFollower) failed(node peer.Node, err error) {
 		"peer", node.Name, "address", node.Address, "reason", err, "for", d.lasts)
 }
 
-// serve activates a fetched release. It returns false if a control node has reconnected or the release is no
-// longer newer.
+// serve activates a fetched release. It returns false if a control node is delivering one, or the release is
+// no longer newer.
 func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	a := f.agent
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.controlUnreachable() || a.checkReleaseLocked(fetched.Release) != nil {
+	if !f.needsPeers() || a.checkReleaseLocked(fetched.Release) != nil {
 		return false
 	}
+	if s := a.session; s != nil {
+		if s.prepared != nil && s.prepared.release.GetRevision() > fetched.Release.GetRevision() {
+			return false // the control node is ahead of the peers
+		}
+		s.discardPrepared()
+	}
+
 	var ready *candidate
 	refusals := a.checkLists(fetched.Bundle)
 	if refusals == nil {
@@ -282,9 +311,14 @@ func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	if !a.serve(ready) {
 		return false // the node is draining
 	}
-	a.sourcePeer = fetched.From
+
+	reason := "the control node has not delivered it"
+	if a.session == nil {
+		reason = "no control node is reachable"
+		a.sourcePeer = fetched.From
+	}
 	a.peers.add("served")
-	a.options.Logger.Info("fetched the revision from a peer because no control node is reachable",
+	a.options.Logger.Info("fetched the revision from a peer because "+reason,
 		"revision", fetched.Release.GetRevision(), "peer", fetched.From, "resources", fetched.Bodies, "bytes", fetched.Bytes)
 	return true
 }

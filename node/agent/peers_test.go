@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/x509"
 	"log/slog"
 	"net"
 	"sync/atomic"
@@ -10,6 +12,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/node/agent/peer"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -110,7 +113,7 @@ func TestNodeWithoutABundleFetchesItFromAPeer(t *testing.T) {
 	r := newDisconnectedAgent(t, s, "", peersOf(n2)).run()
 	testenv.Eventually(t, "revision 7 from a peer", func() bool { s.clock.advance(100 * time.Millisecond); return r.revision() == 7 })
 	testenv.Eventually(t, "it is counted", func() bool { return r.PeerFetches()["served"] == 1 })
-	if release, held := r.BundleForPeers(); release.GetEpoch() != 3 || held.Digest() != b.Digest() {
+	if release, held := r.Served(); release.GetEpoch() != 3 || held.Digest() != b.Digest() {
 		t.Errorf("it holds %v", release)
 	}
 	again := boot(t, s, r.crash(t))
@@ -139,42 +142,64 @@ func TestNewerRevisionIsFetchedFromAPeerWhileControlIsDown(t *testing.T) {
 	}
 }
 
-func TestNoPeerIsContactedWhileControlIsConnected(t *testing.T) {
+// The control node may be cut off from the leader.
+func TestConnectedNodeThatStaysBehindFetchesFromAPeer(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
 	n2 := s.newPeer(t, "n2", s.sign(1, 2, b), b)
-	r := newTestAgent(t, s, testOptions{dir: dataDirWith(t, s.sign(1, 1, a), a), now: s.clock.now, peers: peersOf(n2)}).run()
+	var elapsed atomic.Int64
+	began := time.Now()
+	now := func() time.Time { return began.Add(time.Duration(elapsed.Load())) }
+	r := newTestAgent(t, s, testOptions{dir: dataDirWith(t, s.sign(1, 1, a), a), now: now, peers: peersOf(n2)}).run()
 	w := s.welcome(t)
 	w.status(t, "revision 1", func(m *fleetv1.Status) bool { return m.GetApplied().GetRevision() == 1 })
-	s.clock.advance(time.Minute)
+
+	elapsed.Add(int64(behindDelay - time.Second))
 	for range 3 { // a second apart
 		w.status(t, "anything", func(*fleetv1.Status) bool { return true })
 	}
 	if n2.requests.Load() > 0 || r.revision() != 1 {
 		t.Errorf("the peer got %d requests; revision %d is served", n2.requests.Load(), r.revision())
 	}
+
+	w.status(t, "revision 2", func(m *fleetv1.Status) bool {
+		elapsed.Add(int64(behindDelay))
+		return m.GetApplied().GetRevision() == 2
+	})
 }
 
 // A revoked node's certificate stays valid for a while, and only the control node knows of the revocation.
-func TestConnectedNodeOffersNothingToPeers(t *testing.T) {
-	s := newFakeControl(t)
-	a := bundleOf(t, "/1")
-	r := newTestAgent(t, s, testOptions{dir: dataDirWith(t, s.sign(1, 1, a), a), now: s.clock.now})
-	if release, _ := r.BundleForPeers(); release.GetRevision() != 1 {
-		t.Errorf("without a control it gives %v", release)
+func TestConnectedNodeOffersNothingToRevokedPeers(t *testing.T) {
+	c := newRealControl(t, t.TempDir(), "127.0.0.1:0")
+	defer c.close(t)
+	ids := map[string]*Identity{}
+	for _, name := range []string{"n1", "n2"} {
+		var err error
+		if ids[name], err = Enroll(t.Context(), enrolOptions(t, c.token(t, control.JoinTokenFile), name, c.address)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	public, err := x509.MarshalPKIXPublicKey(ids["n2"].Signer().Public())
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := sha256.Sum256(public)
+
+	r := newTestAgent(t, nil, testOptions{identity: ids["n1"], controls: []string{c.address}})
+	if err := r.MayFetch(t.Context(), "n2", key); err != nil {
+		t.Errorf("without a control node: %v", err)
 	}
 	r.run()
-	w := s.welcome(t)
-	testenv.Eventually(t, "nothing is given", func() bool {
-		release, _ := r.BundleForPeers()
-		return release == nil
-	})
-	w.end <- nil
-	testenv.Eventually(t, "it is given again", func() bool {
-		release, _ := r.BundleForPeers()
-		return release.GetRevision() == 1
-	})
+	testenv.Eventually(t, "an unknown key is rejected", func() bool { return r.MayFetch(t.Context(), "n2", [32]byte{}) != nil })
+	testenv.Eventually(t, "the registered key is accepted", func() bool { return r.MayFetch(t.Context(), "n2", key) == nil })
+
+	if _, err := c.Nodes.Revoke(t.Context(), "n2"); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.MayFetch(t.Context(), "n2", key); err == nil {
+		t.Error("a revoked node may fetch the bundle")
+	}
 }
 
 func TestStatusNotesARevisionFromAPeer(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 const renewTimeout = 10 * time.Second
 
 // renew requests a new certificate for the identity's key.
-func (a *Agent) renew(ctx context.Context, conn *grpc.ClientConn, id *Identity) (*Identity, error) {
+func (a *Agent) renew(ctx context.Context, to *established, conn *grpc.ClientConn, id *Identity) (*Identity, error) {
 	request, err := id.request()
 	if err != nil {
 		return nil, err
@@ -26,7 +26,8 @@ func (a *Agent) renew(ctx context.Context, conn *grpc.ClientConn, id *Identity) 
 	response, err := fleetv1.NewFleetClient(conn).Renew(ctx, &fleetv1.RenewRequest{CertificateRequest: request})
 	if err != nil {
 		code := status.Code(err)
-		a.unregistered = code == codes.PermissionDenied || code == codes.Unauthenticated // Unauthenticated: expired too long ago
+		// Unauthenticated means that the certificate expired too long ago.
+		to.unregistered = code == codes.PermissionDenied || code == codes.Unauthenticated
 		return nil, plainError(err)
 	}
 	fresh, err := newIdentity(id.Name, id.KeyPEM, response.GetIdentity())
@@ -62,8 +63,8 @@ func (a *Agent) expired() bool {
 
 // renewExpired renews an expired certificate, for example after a long shutdown. The control node accepts an
 // expired certificate only for the renewal RPC, so the caller must reconnect afterwards.
-func (a *Agent) renewExpired(ctx context.Context, conn *grpc.ClientConn) error {
-	fresh, err := a.renew(ctx, conn, a.identity.Load())
+func (a *Agent) renewExpired(ctx context.Context, to *established, conn *grpc.ClientConn) error {
+	fresh, err := a.renew(ctx, to, conn, a.identity.Load())
 	if err != nil {
 		return err
 	}

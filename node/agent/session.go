@@ -117,6 +117,7 @@ func (s *session) close() {
 	s.group.Wait()
 	_ = s.agent.locked(func() error {
 		s.discard()
+		s.agent.session = nil
 		s.agent.controlDisconnected()
 		return nil
 	})
@@ -152,7 +153,11 @@ func (s *session) run(ctx context.Context) error {
 		case <-s.agent.options.Docker.Changed():
 			act = func() error { return s.sendStatus(false) }
 		case <-s.download.finished():
-			act, s.download = s.download.then, nil
+			act = func() error {
+				then := s.download.then
+				s.download = nil
+				return then()
+			}
 		case <-changed:
 			act = func() error { return s.sendStatus(true) }
 			changed, pause = nil, time.After(s.reportPause())
@@ -293,6 +298,7 @@ func (s *session) welcome(ctx context.Context, m *fleetv1.Welcome) error {
 	a.awaitPurges(m.GetIssued())
 	a.pause.reset()
 	a.disconnectedSince = time.Time{}
+	a.session = s
 	a.control.Store(&s.control.Address)
 	a.connected.Store(true)
 	clear(a.loggedErrors)
@@ -404,7 +410,7 @@ func (s *session) renew(ctx context.Context, id *Identity) (bool, error) {
 		}
 		defer conn.Close()
 	}
-	fresh, err := s.agent.renew(ctx, conn, id)
+	fresh, err := s.agent.renew(ctx, s.control, conn, id)
 	if err != nil {
 		return false, err
 	}

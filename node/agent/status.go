@@ -39,6 +39,9 @@ func (s *session) sendStatus(scan bool) error {
 	if s.agent.options.Gossip != nil {
 		m.GossipAddress = s.agent.options.Gossip()
 	}
+	if s.agent.options.Unreachable != nil {
+		m.Unreachable = s.agent.options.Unreachable()
+	}
 	m.HasPeers = s.agent.options.Peers != nil && len(s.agent.options.Peers()) > 0
 	if s.agent.options.ConfigFileError != nil {
 		m.ConfigFileError = sanitize(s.agent.options.ConfigFileError(m.GetApplied()))

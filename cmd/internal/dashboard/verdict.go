@@ -57,6 +57,9 @@ type health struct {
 // and how the affected routes are labeled.
 var presentation = map[string]struct{ page, parameter, label string }{
 	problems.NoLeader:          {"nodes", "", ""},
+	problems.QuorumAtRisk:      {"nodes", "", ""},
+	problems.Replication:       {"nodes", "", ""},
+	problems.RestoredCopy:      {"nodes", "", ""},
 	problems.NoNodes:           {"nodes", "", ""},
 	problems.Control:           {"nodes", "", ""},
 	problems.Gossip:            {"nodes", "", ""},

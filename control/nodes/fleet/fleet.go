@@ -58,6 +58,8 @@ type Options struct {
 	Replaceable func(name string) bool
 	// Sites, if non-nil, returns the state of the site storage. A follower reports it to the leader.
 	Sites func() *sitev1.SiteReport
+	// DiskError, if non-nil, returns the current disk error. A follower reports it to the leader.
+	DiskError func() error
 	// Host is this control node's address. It is also reported for nodes on the same machine.
 	Host string
 	// Relayed means that a stream's source address is not the node's, so the host of its gossip address is reported.

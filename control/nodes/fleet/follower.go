@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -140,6 +141,11 @@ func (c *leaderClient) sendHeartbeat(complete bool) error {
 		ServerId: c.id, AppliedIndex: c.applied(), Complete: complete,
 		GossipKeys: c.fleet.gossipKeysDigest(), CommandVersion: c.fleet.options.CommandVersion, Copied: c.fleet.copyReports(),
 		SealKeys: c.fleet.SealDigest(), ReleaseKeys: c.fleet.ReleaseKeysDigest(),
+	}
+	if diskError := c.fleet.options.DiskError; diskError != nil {
+		if err := diskError(); err != nil {
+			m.DiskError = strings.ToValidUTF8(err.Error(), "?")
+		}
 	}
 	if report := c.fleet.options.Sites; report != nil {
 		m.Sites = report() // after AppliedIndex, so that it covers the sites of that revision

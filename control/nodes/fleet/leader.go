@@ -50,6 +50,8 @@ type Follower struct {
 	CommandVersion uint32
 	// Sites is the state of the follower's site storage, or nil if not reported.
 	Sites *sitev1.SiteReport
+	// DiskError is why the follower cannot write to its disk, or "".
+	DiskError string
 }
 
 // follower is the leader's side of a follower's stream. Fleet.mu guards applied and all fields below it.
@@ -69,6 +71,7 @@ type follower struct {
 	sealDigest     []byte
 	releaseDigest  []byte
 	sites          *sitev1.SiteReport
+	diskError      string
 	nodes          map[string]*remoteNode
 	copies         copies
 	lastReceived   time.Time
@@ -162,7 +165,7 @@ func (f *Fleet) Followers() []Follower {
 		fl := f.followers[id]
 		out = append(out, Follower{
 			ID: id, Applied: fl.applied, Complete: fl.complete, GossipKeys: fl.gossipDigest, SealKeys: fl.sealDigest,
-			ReleaseKeys: fl.releaseDigest, CommandVersion: fl.commandVersion, Sites: fl.sites,
+			ReleaseKeys: fl.releaseDigest, CommandVersion: fl.commandVersion, Sites: fl.sites, DiskError: fl.diskError,
 		})
 	}
 	return out
@@ -195,6 +198,7 @@ func (fl *follower) receive() error {
 			fl.gossipDigest = keysDigest(m.Attendance.GetGossipKeys())
 			fl.sealDigest = keysDigest(m.Attendance.GetSealKeys())
 			fl.sites = m.Attendance.GetSites()
+			fl.diskError = clip(m.Attendance.GetDiskError())
 			fl.releaseDigest = keysDigest(m.Attendance.GetReleaseKeys())
 		case *replicav1.FromFollower_Node:
 			fl.applyReport(m.Node)
@@ -246,7 +250,8 @@ func (fl *follower) next() func() error {
 			return fl.transmit(&replicav1.FromLeader{Message: &replicav1.FromLeader_EndNode{EndNode: m}})
 		}
 	}
-	if fl.sentProposal == f.proposed {
+	// An apply proposes the same target again after its nodes have moved.
+	if fl.sentProposal == f.proposed && (f.proposed == nil || fl.nonce == f.proposalNonce) {
 		return fl.nextCommand()
 	}
 	if old, nonce := fl.sentProposal, fl.nonce; old != nil {

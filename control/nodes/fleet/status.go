@@ -66,6 +66,7 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	boundDiscovery(m)
 	m.Issued = boundIssued(m.GetIssued())
 	m.PublicAddresses = boundTexts(m.GetPublicAddresses(), maxAddresses)
+	m.Unreachable = boundTexts(m.GetUnreachable(), maxAddresses)
 	m.Notes = boundTexts(m.GetNotes(), maxNotes)
 	m.GossipKeys, m.ReleaseKeys = keysDigest(m.GetGossipKeys()), keysDigest(m.GetReleaseKeys())
 	if len(m.GetPurged()) > maxPurged {

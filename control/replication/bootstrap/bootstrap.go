@@ -38,6 +38,9 @@ type Peer struct {
 	// disk loss.
 	Name, Instance string
 	State          State
+	// Creator is the name of the control node that the peer supports as the creator of the cluster. It is
+	// empty from releases before 0.5.0.
+	Creator string
 	// CAHash identifies the peer's cluster. It is empty until the peer serves the cluster.
 	CAHash []byte
 	// Err is set if the state is unknown. Only Address is then valid.
@@ -65,10 +68,18 @@ type Bootstrap struct {
 	options Options
 	state   atomic.Int32
 	waiting atomic.Pointer[string]
+	creator atomic.Pointer[string]
 }
 
 // New returns a Bootstrap. Set its state before peers can query it.
-func New(o Options) *Bootstrap { return &Bootstrap{options: o} }
+func New(o Options) *Bootstrap {
+	b := &Bootstrap{options: o}
+	b.creator.Store(&o.Name)
+	return b
+}
+
+// Creator returns the name that is reported to peers as [Peer.Creator].
+func (b *Bootstrap) Creator() string { return *b.creator.Load() }
 
 // State returns the state reported to peers.
 func (b *Bootstrap) State() State { return State(b.state.Load()) }
@@ -192,11 +203,12 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 	var members []Peer
 	var missing []string
 	names := map[string]string{o.Name: o.Instance}
-	anyJoining := false
+	anyJoining, anyOlder, silent := false, false, 0
 	for _, p := range peers {
 		switch {
 		case p.Err != nil:
 			missing = append(missing, fmt.Sprintf("%s: %v", p.Address, p.Err))
+			silent++
 			continue
 		case p.Instance == o.Instance:
 			continue
@@ -213,16 +225,21 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 			missing = append(missing, fmt.Sprintf("two control nodes have the name %q; give each a unique --name", p.Name))
 		}
 		names[p.Name] = p.Instance
+		anyOlder = anyOlder || p.Creator == ""
 	}
 	slices.SortFunc(members, func(a, b Peer) int { return cmp.Compare(a.Name, b.Name) })
-	first := slices.Min(keys(names))
+
+	// Silent addresses do not matter if the others are enough, and more than half of all.
+	enough := max(o.Expect, (len(names)+silent)/2+1)
+	mayCreate := b.State() == Empty && len(names) >= enough && silent == len(missing) && !anyOlder
+	supporters := b.support(peers, slices.Min(keys(names)))
 	switch {
 	case len(members) > 0 && slices.ContainsFunc(members, func(m Peer) bool { return !bytes.Equal(m.CAHash, members[0].CAHash) }):
 		return decision{reason: "found two clusters and cannot determine which to join; " +
 			"move the --data-dir of one cluster away"}
 	case len(members) > 0:
 		return decision{action: joinCluster, members: members}
-	case len(missing) > 0:
+	case len(missing) > 0 && !mayCreate:
 		return decision{reason: strings.Join(missing, "; ")}
 	case o.JoinOnly:
 		return decision{reason: "the control token was issued by an existing cluster, " +
@@ -233,10 +250,38 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 		return decision{action: abandonJoin}
 	case anyJoining:
 		return decision{reason: "another control node is about to leave a lost cluster"}
-	case first != o.Name:
-		return decision{reason: fmt.Sprintf("%s will create the cluster", first)}
+	case b.Creator() != o.Name:
+		return decision{reason: fmt.Sprintf("%s will create the cluster", b.Creator())}
+	case supporters < enough:
+		return decision{reason: fmt.Sprintf("%d of %d control nodes agree that this one creates the cluster",
+			supporters, enough)}
 	}
 	return decision{action: createCluster}
+}
+
+// support chooses this control node's creator, and returns how many control nodes support this one.
+// first is the first name among those that responded. Support moves only to an earlier name, and only
+// once the supported control node has given up, so that two never have a majority.
+func (b *Bootstrap) support(peers []Peer, first string) int {
+	own, current := b.options.Name, b.Creator()
+	free := current == own
+	supporters := map[string]bool{own: true}
+	for _, p := range peers {
+		if p.Err != nil {
+			continue
+		}
+		if p.Name == current && p.State == Empty && p.Creator != current {
+			free = true
+		}
+		if p.Creator == own || p.Creator == "" {
+			supporters[p.Name] = true
+		}
+	}
+
+	if free && first < current {
+		b.creator.Store(&first)
+	}
+	return len(supporters)
 }
 
 func keys(names map[string]string) []string {

@@ -26,6 +26,32 @@ func TestOneClusterUnderEveryOrder(t *testing.T) {
 	}
 }
 
+// TestThreeOfFiveAddressesFormOneCluster starts three to five control nodes that each see a different
+// part of the network.
+func TestThreeOfFiveAddressesFormOneCluster(t *testing.T) {
+	testenv.SkipIfRace(t, "it makes this simulation too slow")
+	for seed := range uint64(100) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
+				w := newWorld(t, 2*seed+1)
+				w.expect = 3
+				for range w.random.IntN(6) {
+					w.cut[[2]int{w.random.IntN(5), w.random.IntN(5)}] = true
+				}
+
+				var running []*machine
+				for _, i := range w.random.Perm(5)[:3+seed%3] {
+					running = append(running, w.controls[i])
+					w.start(w.controls[i])
+					<-time.After(time.Duration(w.random.IntN(3000)) * time.Millisecond)
+				}
+				<-time.After(15 * time.Second)
+				w.finish(running)
+			})
+		})
+	}
+}
+
 // world is a network of simulated control nodes in one synctest bubble. mu is a channel so that waiting on it
 // is durably blocking.
 type world struct {
@@ -34,6 +60,7 @@ type world struct {
 	latency  *rand.Rand // for the control nodes' goroutines; guarded by mu
 	mu       chan struct{}
 	controls []*machine
+	expect   int
 	cut      map[[2]int]bool
 	clusters []*simulated
 }
@@ -64,6 +91,7 @@ func newWorld(t *testing.T, seed uint64) *world {
 	for i := range 3 + 2*int(seed%2) {
 		w.controls = append(w.controls, &machine{index: i})
 	}
+	w.expect = len(w.controls)
 	return w
 }
 
@@ -98,17 +126,22 @@ func (w *world) run() {
 			w.restart(m)
 		}
 	}
+	w.finish(w.controls)
+}
+
+// finish ends the partitions, checks that the running control nodes form one cluster, and stops them.
+func (w *world) finish(running []*machine) {
 	w.locked(func() { clear(w.cut) })
 	time.Sleep(3 * time.Minute)
 	w.locked(func() {
-		for _, m := range w.controls {
-			if m.cluster == nil || m.cluster != w.controls[0].cluster || !w.isVoter(m) {
+		for _, m := range running {
+			if m.cluster == nil || m.cluster != running[0].cluster || !w.isVoter(m) {
 				w.t.Errorf("not one cluster:\n%s", w)
 				break
 			}
 		}
 	})
-	for _, m := range w.controls {
+	for _, m := range running {
 		m.kill()
 		<-m.done
 	}
@@ -118,6 +151,9 @@ func (w *world) run() {
 func (w *world) String() string {
 	var out strings.Builder
 	for _, m := range w.controls {
+		if m.bootstrap == nil {
+			continue
+		}
 		fmt.Fprintf(&out, "c%d: disk %d, cluster %d %+v, settled %t, open %t, state %d, waits: %s\n",
 			m.index, m.disk, slices.Index(w.clusters, m.cluster), m.cluster, m.settled, m.open, m.bootstrap.State(), m.bootstrap.Waiting())
 	}
@@ -194,7 +230,7 @@ func (w *world) start(m *machine) {
 	w.locked(func() {
 		m.instance, m.kill, m.done = fmt.Sprint(w.random.Uint64()), kill, make(chan struct{})
 		m.bootstrap = New(Options{
-			Name: fmt.Sprint("c", m.index), Instance: m.instance, Expect: len(w.controls), Logger: slog.New(slog.DiscardHandler),
+			Name: fmt.Sprint("c", m.index), Instance: m.instance, Expect: w.expect, Logger: slog.New(slog.DiscardHandler),
 			Peers: func(ctx context.Context) []Peer { return w.peers(ctx, m) },
 		})
 	})
@@ -304,7 +340,7 @@ func (w *world) stateOf(m, from *machine) *Peer {
 		return nil
 	default:
 	}
-	p := &Peer{Name: fmt.Sprint("c", m.index), Instance: m.instance, State: m.bootstrap.State()}
+	p := &Peer{Name: fmt.Sprint("c", m.index), Instance: m.instance, State: m.bootstrap.State(), Creator: m.bootstrap.Creator()}
 	if m.open {
 		p.CAHash = []byte(fmt.Sprint(slices.Index(w.clusters, m.cluster)))
 	}

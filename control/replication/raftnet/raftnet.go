@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
+	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/store"
 )
 
@@ -32,22 +33,22 @@ const (
 // New returns a store network that adds TLS to the connections of listen and dial.
 func New(listen func() (net.Listener, error), dial dialer.Func, server, client *tls.Config) *store.Network {
 	return &store.Network{
-		Listen: func() (net.Listener, error) {
+		Listen: func(string) (net.Listener, error) {
 			l, err := listen()
 			if err != nil {
 				return nil, err
 			}
 			return NewListener(l, server), nil
 		},
-		Dial: func(address string, timeout time.Duration) (net.Conn, error) {
+		Dial: func(to store.Server, timeout time.Duration) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(context.Background(), timeout)
 			defer cancel()
-			plain, err := dial(ctx, address)
+			plain, err := dial(ctx, to.RaftAddress)
 			if err != nil {
 				return nil, err
 			}
 
-			secured := tls.Client(plain, client)
+			secured := tls.Client(plain, identity.Expecting(client, to.ID, to.Name))
 			if tcp, ok := plain.(*net.TCPConn); ok {
 				err = tcp.SetWriteBuffer(writeBuffer)
 			}

@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"log/slog"
 	"net"
@@ -53,6 +54,9 @@ type ServerOptions struct {
 	Identity func() Identity
 	// Bundle returns the bundle that peers may fetch, or nil. Required.
 	Bundle func() (*fleetv1.Release, *bundle.Bundle)
+	// MayFetch, if non-nil, returns an error unless the member with this name and SHA-256 of its public key may
+	// fetch the bundle and its sites. A revoked node's certificate is still valid.
+	MayFetch func(ctx context.Context, name string, keyHash [32]byte) error
 	// Sites holds the bundle's sites. If nil, peers cannot fetch sites.
 	Sites *sitestore.Store
 	// Operators handles operator RPCs. If nil, operator RPCs are rejected.
@@ -186,17 +190,37 @@ func (s *Server) Stop(ctx context.Context) error {
 }
 
 // Head returns the active release.
-func (s *Server) Head(context.Context, *peerv1.HeadRequest) (*peerv1.HeadResponse, error) {
+func (s *Server) Head(ctx context.Context, _ *peerv1.HeadRequest) (*peerv1.HeadResponse, error) {
+	if err := s.mayFetch(ctx); err != nil {
+		return nil, err
+	}
 	release, _ := s.options.Bundle()
 	if release == nil {
-		return nil, status.Error(codes.NotFound,
-			"no bundle available: node has no configuration or is connected to a control node")
+		return nil, status.Error(codes.NotFound, "no bundle available: node has no configuration")
 	}
 	return &peerv1.HeadResponse{Release: release}, nil
 }
 
+// mayFetch calls ServerOptions.MayFetch for a caller that has passed authorize.
+func (s *Server) mayFetch(ctx context.Context) error {
+	if s.options.MayFetch == nil {
+		return nil
+	}
+	_, name, _ := callerOf(ctx, s.options.Identity().ClusterID)
+	from, _ := grpcpeer.FromContext(ctx)
+	key := from.AuthInfo.(credentials.TLSInfo).State.PeerCertificates[0].RawSubjectPublicKeyInfo
+
+	if err := s.options.MayFetch(ctx, name, sha256.Sum256(key)); err != nil {
+		return status.Errorf(codes.NotFound, "no bundle available: %v", err)
+	}
+	return nil
+}
+
 // startTransfer returns the requested bundle and reserves a transfer slot. The caller must call end.
-func (s *Server) startTransfer(digest []byte) (b *bundle.Bundle, end func(), err error) {
+func (s *Server) startTransfer(ctx context.Context, digest []byte) (b *bundle.Bundle, end func(), err error) {
+	if err := s.mayFetch(ctx); err != nil {
+		return nil, nil, err
+	}
 	release, b := s.options.Bundle()
 	if release == nil || string(release.GetDigest()) != string(digest) {
 		return nil, nil, status.Error(codes.NotFound, "bundle not found on this node")
@@ -212,7 +236,7 @@ func (s *Server) startTransfer(digest []byte) (b *bundle.Bundle, end func(), err
 
 // Manifest streams the bundle's manifest.
 func (s *Server) Manifest(m *peerv1.ManifestRequest, stream grpc.ServerStreamingServer[peerv1.ManifestResponse]) error {
-	b, end, err := s.startTransfer(m.GetDigest())
+	b, end, err := s.startTransfer(stream.Context(), m.GetDigest())
 	if err != nil {
 		return err
 	}
@@ -244,7 +268,7 @@ func (s *Server) Resources(m *peerv1.ResourcesRequest, stream grpc.ServerStreami
 		}
 		wanted = append(wanted, bundle.Sum(digest))
 	}
-	b, end, err := s.startTransfer(m.GetDigest())
+	b, end, err := s.startTransfer(stream.Context(), m.GetDigest())
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func (s siteServer) Fetch(m *sitev1.FetchRequest, stream sitev1.Sites_FetchServe
 		return sitestore.Serve(s.server.options.Sites.Send, m, stream)
 	}
 	release, _ := s.server.options.Bundle()
-	b, end, err := s.server.startTransfer(release.GetDigest())
+	b, end, err := s.server.startTransfer(stream.Context(), release.GetDigest())
 	if err != nil {
 		return err
 	}

@@ -215,6 +215,8 @@ type controlOutput struct {
 	Gossip    string `json:"gossip"`
 	// CommandVersion is the highest store command version that the control node supports.
 	CommandVersion uint32 `json:"command_version"`
+	// Fault is why a running control node does not store changes.
+	Fault string `json:"fault,omitempty"`
 }
 
 func GetControls(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
@@ -226,7 +228,7 @@ func GetControls(ctx context.Context, f output.Format, c *client.Conn, names []s
 	for _, c := range m.GetControls() {
 		controls = append(controls, controlOutput{
 			c.GetName(), c.GetAddress(), c.GetRole(), c.GetVersion(), c.GetReachable(), c.GetLag(), c.GetVoter(), c.GetGossip(),
-			c.GetCommandVersion(),
+			c.GetCommandVersion(), c.GetFault(),
 		})
 	}
 	controls, err = selectByName("control", controls, names, func(c controlOutput, name string) bool { return c.Name == name })

@@ -275,7 +275,96 @@ func (x Drain_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Drain_What.Descriptor instead.
 func (Drain_What) EnumDescriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{62, 0}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{64, 0}
+}
+
+type CheckNodeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// SHA-256 of the public key (SPKI, DER), 32 bytes.
+	KeyHash       []byte `protobuf:"bytes,2,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckNodeRequest) Reset() {
+	*x = CheckNodeRequest{}
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckNodeRequest) ProtoMessage() {}
+
+func (x *CheckNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckNodeRequest.ProtoReflect.Descriptor instead.
+func (*CheckNodeRequest) Descriptor() ([]byte, []int) {
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *CheckNodeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CheckNodeRequest) GetKeyHash() []byte {
+	if x != nil {
+		return x.KeyHash
+	}
+	return nil
+}
+
+type CheckNodeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckNodeResponse) Reset() {
+	*x = CheckNodeResponse{}
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckNodeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckNodeResponse) ProtoMessage() {}
+
+func (x *CheckNodeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckNodeResponse.ProtoReflect.Descriptor instead.
+func (*CheckNodeResponse) Descriptor() ([]byte, []int) {
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{1}
 }
 
 type EnrollRequest struct {
@@ -294,7 +383,7 @@ type EnrollRequest struct {
 
 func (x *EnrollRequest) Reset() {
 	*x = EnrollRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[0]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -306,7 +395,7 @@ func (x *EnrollRequest) String() string {
 func (*EnrollRequest) ProtoMessage() {}
 
 func (x *EnrollRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[0]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -319,7 +408,7 @@ func (x *EnrollRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrollRequest.ProtoReflect.Descriptor instead.
 func (*EnrollRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{0}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *EnrollRequest) GetToken() string {
@@ -352,7 +441,7 @@ type EnrollResponse struct {
 
 func (x *EnrollResponse) Reset() {
 	*x = EnrollResponse{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[1]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -364,7 +453,7 @@ func (x *EnrollResponse) String() string {
 func (*EnrollResponse) ProtoMessage() {}
 
 func (x *EnrollResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[1]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -377,7 +466,7 @@ func (x *EnrollResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrollResponse.ProtoReflect.Descriptor instead.
 func (*EnrollResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{1}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *EnrollResponse) GetIdentity() *Identity {
@@ -402,6 +491,8 @@ type JoinRequest struct {
 	// 16 random bytes, constant for a data directory, so that retries do not consume the token again. If empty,
 	// every attempt counts as a use.
 	RequestId []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The value of --bootstrap-expect, or zero.
+	Expect uint32 `protobuf:"varint,7,opt,name=expect,proto3" json:"expect,omitempty"`
 	// As in pyserve.store.v1.Server.
 	CommandVersion uint32 `protobuf:"varint,50,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -410,7 +501,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[2]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -422,7 +513,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[2]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -435,7 +526,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{2}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -480,6 +571,13 @@ func (x *JoinRequest) GetRequestId() []byte {
 	return nil
 }
 
+func (x *JoinRequest) GetExpect() uint32 {
+	if x != nil {
+		return x.Expect
+	}
+	return 0
+}
+
 func (x *JoinRequest) GetCommandVersion() uint32 {
 	if x != nil {
 		return x.CommandVersion
@@ -499,7 +597,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[3]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -511,7 +609,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[3]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -524,7 +622,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{3}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *JoinResponse) GetServerId() string {
@@ -553,7 +651,7 @@ type ProveTokenRequest struct {
 
 func (x *ProveTokenRequest) Reset() {
 	*x = ProveTokenRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[4]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -565,7 +663,7 @@ func (x *ProveTokenRequest) String() string {
 func (*ProveTokenRequest) ProtoMessage() {}
 
 func (x *ProveTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[4]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -578,7 +676,7 @@ func (x *ProveTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveTokenRequest.ProtoReflect.Descriptor instead.
 func (*ProveTokenRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{4}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ProveTokenRequest) GetTokenId() string {
@@ -602,16 +700,18 @@ type ProveTokenResponse struct {
 	// The SHA-256 of the DER CA certificate. Empty if this control node has no cluster yet.
 	Authority []byte `protobuf:"bytes,2,opt,name=authority,proto3" json:"authority,omitempty"`
 	// The control node's name and a random 16-byte process ID. Set only for a control token.
-	Name          string         `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	Instance      []byte         `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
-	State         BootstrapState `protobuf:"varint,5,opt,name=state,proto3,enum=pyserve.fleet.v1.BootstrapState" json:"state,omitempty"`
+	Name     string         `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Instance []byte         `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
+	State    BootstrapState `protobuf:"varint,5,opt,name=state,proto3,enum=pyserve.fleet.v1.BootstrapState" json:"state,omitempty"`
+	// The control node that this one supports as the creator of the cluster. Empty before 0.5.0.
+	Creator       string `protobuf:"bytes,6,opt,name=creator,proto3" json:"creator,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ProveTokenResponse) Reset() {
 	*x = ProveTokenResponse{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[5]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +723,7 @@ func (x *ProveTokenResponse) String() string {
 func (*ProveTokenResponse) ProtoMessage() {}
 
 func (x *ProveTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[5]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +736,7 @@ func (x *ProveTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveTokenResponse.ProtoReflect.Descriptor instead.
 func (*ProveTokenResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{5}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ProveTokenResponse) GetProof() []byte {
@@ -674,6 +774,13 @@ func (x *ProveTokenResponse) GetState() BootstrapState {
 	return BootstrapState_BOOTSTRAP_STATE_UNSPECIFIED
 }
 
+func (x *ProveTokenResponse) GetCreator() string {
+	if x != nil {
+		return x.Creator
+	}
+	return ""
+}
+
 type SecretFile struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -684,7 +791,7 @@ type SecretFile struct {
 
 func (x *SecretFile) Reset() {
 	*x = SecretFile{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[6]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +803,7 @@ func (x *SecretFile) String() string {
 func (*SecretFile) ProtoMessage() {}
 
 func (x *SecretFile) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[6]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +816,7 @@ func (x *SecretFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretFile.ProtoReflect.Descriptor instead.
 func (*SecretFile) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{6}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SecretFile) GetName() string {
@@ -735,7 +842,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[7]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -747,7 +854,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[7]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -760,7 +867,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{7}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RenewRequest) GetCertificateRequest() []byte {
@@ -779,7 +886,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[8]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +898,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[8]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +911,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{8}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RenewResponse) GetIdentity() *Identity {
@@ -839,7 +946,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[9]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +958,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[9]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +971,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{9}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Identity) GetCertificate() []byte {
@@ -934,7 +1041,7 @@ type FromNode struct {
 
 func (x *FromNode) Reset() {
 	*x = FromNode{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[10]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1053,7 @@ func (x *FromNode) String() string {
 func (*FromNode) ProtoMessage() {}
 
 func (x *FromNode) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[10]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1066,7 @@ func (x *FromNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FromNode.ProtoReflect.Descriptor instead.
 func (*FromNode) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FromNode) GetMessage() isFromNode_Message {
@@ -1102,7 +1209,7 @@ type ToNode struct {
 
 func (x *ToNode) Reset() {
 	*x = ToNode{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[11]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1221,7 @@ func (x *ToNode) String() string {
 func (*ToNode) ProtoMessage() {}
 
 func (x *ToNode) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[11]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1234,7 @@ func (x *ToNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ToNode.ProtoReflect.Descriptor instead.
 func (*ToNode) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ToNode) GetMessage() isToNode_Message {
@@ -1356,7 +1463,7 @@ type Issued struct {
 
 func (x *Issued) Reset() {
 	*x = Issued{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[12]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1475,7 @@ func (x *Issued) String() string {
 func (*Issued) ProtoMessage() {}
 
 func (x *Issued) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[12]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1488,7 @@ func (x *Issued) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Issued.ProtoReflect.Descriptor instead.
 func (*Issued) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Issued) GetStored() []*IssuedEntry {
@@ -1432,7 +1539,7 @@ type IssuedEntry struct {
 
 func (x *IssuedEntry) Reset() {
 	*x = IssuedEntry{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[13]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1551,7 @@ func (x *IssuedEntry) String() string {
 func (*IssuedEntry) ProtoMessage() {}
 
 func (x *IssuedEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[13]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1564,7 @@ func (x *IssuedEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedEntry.ProtoReflect.Descriptor instead.
 func (*IssuedEntry) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *IssuedEntry) GetKey() string {
@@ -1486,7 +1593,7 @@ type IssuedVersion struct {
 
 func (x *IssuedVersion) Reset() {
 	*x = IssuedVersion{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[14]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1605,7 @@ func (x *IssuedVersion) String() string {
 func (*IssuedVersion) ProtoMessage() {}
 
 func (x *IssuedVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[14]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1618,7 @@ func (x *IssuedVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedVersion.ProtoReflect.Descriptor instead.
 func (*IssuedVersion) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *IssuedVersion) GetEpoch() uint64 {
@@ -1548,7 +1655,7 @@ type IssuedCertificate struct {
 
 func (x *IssuedCertificate) Reset() {
 	*x = IssuedCertificate{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[15]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +1667,7 @@ func (x *IssuedCertificate) String() string {
 func (*IssuedCertificate) ProtoMessage() {}
 
 func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[15]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,7 +1680,7 @@ func (x *IssuedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssuedCertificate.ProtoReflect.Descriptor instead.
 func (*IssuedCertificate) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *IssuedCertificate) GetNames() []string {
@@ -1633,7 +1740,7 @@ type DrainedBackend struct {
 
 func (x *DrainedBackend) Reset() {
 	*x = DrainedBackend{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[16]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1645,7 +1752,7 @@ func (x *DrainedBackend) String() string {
 func (*DrainedBackend) ProtoMessage() {}
 
 func (x *DrainedBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[16]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1658,7 +1765,7 @@ func (x *DrainedBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainedBackend.ProtoReflect.Descriptor instead.
 func (*DrainedBackend) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DrainedBackend) GetAddress() string {
@@ -1705,7 +1812,7 @@ type Maintenance struct {
 
 func (x *Maintenance) Reset() {
 	*x = Maintenance{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[17]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1824,7 @@ func (x *Maintenance) String() string {
 func (*Maintenance) ProtoMessage() {}
 
 func (x *Maintenance) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[17]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +1837,7 @@ func (x *Maintenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Maintenance.ProtoReflect.Descriptor instead.
 func (*Maintenance) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Maintenance) GetRoute() string {
@@ -1782,7 +1889,7 @@ type Challenge struct {
 
 func (x *Challenge) Reset() {
 	*x = Challenge{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[18]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +1901,7 @@ func (x *Challenge) String() string {
 func (*Challenge) ProtoMessage() {}
 
 func (x *Challenge) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[18]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +1914,7 @@ func (x *Challenge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Challenge.ProtoReflect.Descriptor instead.
 func (*Challenge) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Challenge) GetHost() string {
@@ -1850,7 +1957,7 @@ type Redirect struct {
 
 func (x *Redirect) Reset() {
 	*x = Redirect{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[19]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +1969,7 @@ func (x *Redirect) String() string {
 func (*Redirect) ProtoMessage() {}
 
 func (x *Redirect) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[19]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +1982,7 @@ func (x *Redirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redirect.ProtoReflect.Descriptor instead.
 func (*Redirect) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Redirect) GetSpread() *durationpb.Duration {
@@ -1916,7 +2023,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[20]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1928,7 +2035,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[20]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1941,7 +2048,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Hello) GetName() string {
@@ -2044,7 +2151,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[21]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2163,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[21]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2176,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Welcome) GetGossipKeys() [][]byte {
@@ -2134,7 +2241,7 @@ type Controls struct {
 
 func (x *Controls) Reset() {
 	*x = Controls{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[22]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2253,7 @@ func (x *Controls) String() string {
 func (*Controls) ProtoMessage() {}
 
 func (x *Controls) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[22]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2266,7 @@ func (x *Controls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Controls.ProtoReflect.Descriptor instead.
 func (*Controls) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Controls) GetEndpoints() []string {
@@ -2188,7 +2295,7 @@ type GossipKeys struct {
 
 func (x *GossipKeys) Reset() {
 	*x = GossipKeys{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[23]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2200,7 +2307,7 @@ func (x *GossipKeys) String() string {
 func (*GossipKeys) ProtoMessage() {}
 
 func (x *GossipKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[23]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2213,7 +2320,7 @@ func (x *GossipKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipKeys.ProtoReflect.Descriptor instead.
 func (*GossipKeys) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GossipKeys) GetKeys() [][]byte {
@@ -2237,7 +2344,7 @@ type ReleaseKeys struct {
 
 func (x *ReleaseKeys) Reset() {
 	*x = ReleaseKeys{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[24]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2356,7 @@ func (x *ReleaseKeys) String() string {
 func (*ReleaseKeys) ProtoMessage() {}
 
 func (x *ReleaseKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[24]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2369,7 @@ func (x *ReleaseKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeys.ProtoReflect.Descriptor instead.
 func (*ReleaseKeys) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReleaseKeys) GetKeys() [][]byte {
@@ -2291,7 +2398,7 @@ type AuthorityInUse struct {
 
 func (x *AuthorityInUse) Reset() {
 	*x = AuthorityInUse{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[25]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2410,7 @@ func (x *AuthorityInUse) String() string {
 func (*AuthorityInUse) ProtoMessage() {}
 
 func (x *AuthorityInUse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[25]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2423,7 @@ func (x *AuthorityInUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityInUse.ProtoReflect.Descriptor instead.
 func (*AuthorityInUse) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AuthorityInUse) GetSha256() []byte {
@@ -2342,7 +2449,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[26]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2354,7 +2461,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[26]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2367,7 +2474,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Release) GetEpoch() uint64 {
@@ -2414,7 +2521,7 @@ type Offer struct {
 
 func (x *Offer) Reset() {
 	*x = Offer{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[27]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +2533,7 @@ func (x *Offer) String() string {
 func (*Offer) ProtoMessage() {}
 
 func (x *Offer) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[27]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +2546,7 @@ func (x *Offer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offer.ProtoReflect.Descriptor instead.
 func (*Offer) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Offer) GetNonce() uint64 {
@@ -2485,7 +2592,7 @@ type OfferPart struct {
 
 func (x *OfferPart) Reset() {
 	*x = OfferPart{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[28]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2497,7 +2604,7 @@ func (x *OfferPart) String() string {
 func (*OfferPart) ProtoMessage() {}
 
 func (x *OfferPart) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[28]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2510,7 +2617,7 @@ func (x *OfferPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferPart.ProtoReflect.Descriptor instead.
 func (*OfferPart) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *OfferPart) GetNonce() uint64 {
@@ -2551,7 +2658,7 @@ type ResourceKey struct {
 
 func (x *ResourceKey) Reset() {
 	*x = ResourceKey{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[29]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2670,7 @@ func (x *ResourceKey) String() string {
 func (*ResourceKey) ProtoMessage() {}
 
 func (x *ResourceKey) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[29]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2683,7 @@ func (x *ResourceKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceKey.ProtoReflect.Descriptor instead.
 func (*ResourceKey) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResourceKey) GetKind() string {
@@ -2605,7 +2712,7 @@ type Resource struct {
 
 func (x *Resource) Reset() {
 	*x = Resource{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[30]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2724,7 @@ func (x *Resource) String() string {
 func (*Resource) ProtoMessage() {}
 
 func (x *Resource) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[30]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2737,7 @@ func (x *Resource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resource.ProtoReflect.Descriptor instead.
 func (*Resource) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Resource) GetKind() string {
@@ -2666,7 +2773,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[31]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2785,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[31]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2798,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Prepared) GetNonce() uint64 {
@@ -2720,7 +2827,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[32]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2839,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[32]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2852,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Refusal) GetField() string {
@@ -2772,7 +2879,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[33]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2784,7 +2891,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[33]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2797,7 +2904,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Commit) GetNonce() uint64 {
@@ -2817,7 +2924,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[34]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +2936,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[34]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +2949,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Abort) GetNonce() uint64 {
@@ -2863,7 +2970,7 @@ type Committed struct {
 
 func (x *Committed) Reset() {
 	*x = Committed{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[35]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2875,7 +2982,7 @@ func (x *Committed) String() string {
 func (*Committed) ProtoMessage() {}
 
 func (x *Committed) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[35]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2888,7 +2995,7 @@ func (x *Committed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Committed.ProtoReflect.Descriptor instead.
 func (*Committed) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Committed) GetNonce() uint64 {
@@ -2916,7 +3023,7 @@ type NeedFull struct {
 
 func (x *NeedFull) Reset() {
 	*x = NeedFull{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[36]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2928,7 +3035,7 @@ func (x *NeedFull) String() string {
 func (*NeedFull) ProtoMessage() {}
 
 func (x *NeedFull) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[36]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2941,7 +3048,7 @@ func (x *NeedFull) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NeedFull.ProtoReflect.Descriptor instead.
 func (*NeedFull) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NeedFull) GetNonce() uint64 {
@@ -2967,7 +3074,7 @@ type Leaving struct {
 
 func (x *Leaving) Reset() {
 	*x = Leaving{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[37]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3086,7 @@ func (x *Leaving) String() string {
 func (*Leaving) ProtoMessage() {}
 
 func (x *Leaving) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[37]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3099,7 @@ func (x *Leaving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leaving.ProtoReflect.Descriptor instead.
 func (*Leaving) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{39}
 }
 
 // Status is sent every second, and immediately after a change.
@@ -3041,14 +3148,16 @@ type Status struct {
 	// Why pyserve run has not applied its config file. Empty on other nodes.
 	ConfigFileError string `protobuf:"bytes,620,opt,name=config_file_error,json=configFileError,proto3" json:"config_file_error,omitempty"`
 	// The node sees another serving node in gossip. False from older nodes.
-	HasPeers      bool `protobuf:"varint,640,opt,name=has_peers,json=hasPeers,proto3" json:"has_peers,omitempty"`
+	HasPeers bool `protobuf:"varint,640,opt,name=has_peers,json=hasPeers,proto3" json:"has_peers,omitempty"`
+	// The gossip addresses that the node cannot reach directly. At most 16. Empty from older nodes.
+	Unreachable   []string `protobuf:"bytes,660,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[38]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3169,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[38]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3182,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Status) GetApplied() *Release {
@@ -3237,6 +3346,13 @@ func (x *Status) GetHasPeers() bool {
 	return false
 }
 
+func (x *Status) GetUnreachable() []string {
+	if x != nil {
+		return x.Unreachable
+	}
+	return nil
+}
+
 // ListenerStatus describes one of a node's listeners.
 type ListenerStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3251,7 +3367,7 @@ type ListenerStatus struct {
 
 func (x *ListenerStatus) Reset() {
 	*x = ListenerStatus{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[39]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3379,7 @@ func (x *ListenerStatus) String() string {
 func (*ListenerStatus) ProtoMessage() {}
 
 func (x *ListenerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[39]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3392,7 @@ func (x *ListenerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListenerStatus.ProtoReflect.Descriptor instead.
 func (*ListenerStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListenerStatus) GetName() string {
@@ -3323,7 +3439,7 @@ type BackendStatus struct {
 
 func (x *BackendStatus) Reset() {
 	*x = BackendStatus{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[40]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3335,7 +3451,7 @@ func (x *BackendStatus) String() string {
 func (*BackendStatus) ProtoMessage() {}
 
 func (x *BackendStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[40]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3348,7 +3464,7 @@ func (x *BackendStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendStatus.ProtoReflect.Descriptor instead.
 func (*BackendStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *BackendStatus) GetRoute() string {
@@ -3421,7 +3537,7 @@ type EndpointStatus struct {
 
 func (x *EndpointStatus) Reset() {
 	*x = EndpointStatus{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3549,7 @@ func (x *EndpointStatus) String() string {
 func (*EndpointStatus) ProtoMessage() {}
 
 func (x *EndpointStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3562,7 @@ func (x *EndpointStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointStatus.ProtoReflect.Descriptor instead.
 func (*EndpointStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EndpointStatus) GetAddress() string {
@@ -3514,7 +3630,7 @@ type StaleName struct {
 
 func (x *StaleName) Reset() {
 	*x = StaleName{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3526,7 +3642,7 @@ func (x *StaleName) String() string {
 func (*StaleName) ProtoMessage() {}
 
 func (x *StaleName) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3539,7 +3655,7 @@ func (x *StaleName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaleName.ProtoReflect.Descriptor instead.
 func (*StaleName) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StaleName) GetBackend() string {
@@ -3606,7 +3722,7 @@ type Question struct {
 
 func (x *Question) Reset() {
 	*x = Question{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3618,7 +3734,7 @@ func (x *Question) String() string {
 func (*Question) ProtoMessage() {}
 
 func (x *Question) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3631,7 +3747,7 @@ func (x *Question) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Question.ProtoReflect.Descriptor instead.
 func (*Question) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Question) GetId() uint64 {
@@ -3760,7 +3876,7 @@ type PoolProbe struct {
 
 func (x *PoolProbe) Reset() {
 	*x = PoolProbe{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3772,7 +3888,7 @@ func (x *PoolProbe) String() string {
 func (*PoolProbe) ProtoMessage() {}
 
 func (x *PoolProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3785,7 +3901,7 @@ func (x *PoolProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolProbe.ProtoReflect.Descriptor instead.
 func (*PoolProbe) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PoolProbe) GetLive() []string {
@@ -3820,7 +3936,7 @@ type UnreachablePools struct {
 
 func (x *UnreachablePools) Reset() {
 	*x = UnreachablePools{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3832,7 +3948,7 @@ func (x *UnreachablePools) String() string {
 func (*UnreachablePools) ProtoMessage() {}
 
 func (x *UnreachablePools) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3845,7 +3961,7 @@ func (x *UnreachablePools) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreachablePools.ProtoReflect.Descriptor instead.
 func (*UnreachablePools) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UnreachablePools) GetLive() map[string]string {
@@ -3874,7 +3990,7 @@ type SiteAnnouncement struct {
 
 func (x *SiteAnnouncement) Reset() {
 	*x = SiteAnnouncement{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3886,7 +4002,7 @@ func (x *SiteAnnouncement) String() string {
 func (*SiteAnnouncement) ProtoMessage() {}
 
 func (x *SiteAnnouncement) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3899,7 +4015,7 @@ func (x *SiteAnnouncement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteAnnouncement.ProtoReflect.Descriptor instead.
 func (*SiteAnnouncement) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SiteAnnouncement) GetDigest() []byte {
@@ -3955,7 +4071,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3967,7 +4083,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3980,7 +4096,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Answer) GetId() uint64 {
@@ -4139,7 +4255,7 @@ type Replay struct {
 
 func (x *Replay) Reset() {
 	*x = Replay{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4151,7 +4267,7 @@ func (x *Replay) String() string {
 func (*Replay) ProtoMessage() {}
 
 func (x *Replay) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4164,7 +4280,7 @@ func (x *Replay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replay.ProtoReflect.Descriptor instead.
 func (*Replay) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Replay) GetSampled() uint64 {
@@ -4243,7 +4359,7 @@ type MovedRequests struct {
 
 func (x *MovedRequests) Reset() {
 	*x = MovedRequests{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4255,7 +4371,7 @@ func (x *MovedRequests) String() string {
 func (*MovedRequests) ProtoMessage() {}
 
 func (x *MovedRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4268,7 +4384,7 @@ func (x *MovedRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedRequests.ProtoReflect.Descriptor instead.
 func (*MovedRequests) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MovedRequests) GetMethod() string {
@@ -4341,7 +4457,7 @@ type FailureRecord struct {
 
 func (x *FailureRecord) Reset() {
 	*x = FailureRecord{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4353,7 +4469,7 @@ func (x *FailureRecord) String() string {
 func (*FailureRecord) ProtoMessage() {}
 
 func (x *FailureRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4366,7 +4482,7 @@ func (x *FailureRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureRecord.ProtoReflect.Descriptor instead.
 func (*FailureRecord) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FailureRecord) GetRequest() *FailedRequest {
@@ -4422,7 +4538,7 @@ type FailedRequest struct {
 
 func (x *FailedRequest) Reset() {
 	*x = FailedRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4550,7 @@ func (x *FailedRequest) String() string {
 func (*FailedRequest) ProtoMessage() {}
 
 func (x *FailedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4563,7 @@ func (x *FailedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedRequest.ProtoReflect.Descriptor instead.
 func (*FailedRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FailedRequest) GetRequestId() string {
@@ -4563,7 +4679,7 @@ type FailedAttempt struct {
 
 func (x *FailedAttempt) Reset() {
 	*x = FailedAttempt{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4575,7 +4691,7 @@ func (x *FailedAttempt) String() string {
 func (*FailedAttempt) ProtoMessage() {}
 
 func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4588,7 +4704,7 @@ func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAttempt.ProtoReflect.Descriptor instead.
 func (*FailedAttempt) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FailedAttempt) GetBackend() string {
@@ -4637,7 +4753,7 @@ type Verdicts struct {
 
 func (x *Verdicts) Reset() {
 	*x = Verdicts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4649,7 +4765,7 @@ func (x *Verdicts) String() string {
 func (*Verdicts) ProtoMessage() {}
 
 func (x *Verdicts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4662,7 +4778,7 @@ func (x *Verdicts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdicts.ProtoReflect.Descriptor instead.
 func (*Verdicts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Verdicts) GetEvidence() []*Evidence {
@@ -4704,7 +4820,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4716,7 +4832,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4729,7 +4845,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Evidence) GetStatus() *BackendStatus {
@@ -4834,7 +4950,7 @@ type Vote struct {
 
 func (x *Vote) Reset() {
 	*x = Vote{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +4962,7 @@ func (x *Vote) String() string {
 func (*Vote) ProtoMessage() {}
 
 func (x *Vote) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +4975,7 @@ func (x *Vote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vote.ProtoReflect.Descriptor instead.
 func (*Vote) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Vote) GetNode() string {
@@ -4918,7 +5034,7 @@ type TakeSample struct {
 
 func (x *TakeSample) Reset() {
 	*x = TakeSample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4930,7 +5046,7 @@ func (x *TakeSample) String() string {
 func (*TakeSample) ProtoMessage() {}
 
 func (x *TakeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4943,7 +5059,7 @@ func (x *TakeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeSample.ProtoReflect.Descriptor instead.
 func (*TakeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *TakeSample) GetRoutes() uint32 {
@@ -4988,7 +5104,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5000,7 +5116,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5013,7 +5129,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Sample) GetAt() *durationpb.Duration {
@@ -5103,7 +5219,7 @@ type RouteCounts struct {
 
 func (x *RouteCounts) Reset() {
 	*x = RouteCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5115,7 +5231,7 @@ func (x *RouteCounts) String() string {
 func (*RouteCounts) ProtoMessage() {}
 
 func (x *RouteCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5128,7 +5244,7 @@ func (x *RouteCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteCounts.ProtoReflect.Descriptor instead.
 func (*RouteCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RouteCounts) GetRoute() string {
@@ -5159,7 +5275,7 @@ type BackendCounts struct {
 
 func (x *BackendCounts) Reset() {
 	*x = BackendCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5171,7 +5287,7 @@ func (x *BackendCounts) String() string {
 func (*BackendCounts) ProtoMessage() {}
 
 func (x *BackendCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5184,7 +5300,7 @@ func (x *BackendCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendCounts.ProtoReflect.Descriptor instead.
 func (*BackendCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *BackendCounts) GetAddress() string {
@@ -5221,7 +5337,7 @@ type EndpointTraffic struct {
 
 func (x *EndpointTraffic) Reset() {
 	*x = EndpointTraffic{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5233,7 +5349,7 @@ func (x *EndpointTraffic) String() string {
 func (*EndpointTraffic) ProtoMessage() {}
 
 func (x *EndpointTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5246,7 +5362,7 @@ func (x *EndpointTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointTraffic.ProtoReflect.Descriptor instead.
 func (*EndpointTraffic) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *EndpointTraffic) GetQueried() *Counts {
@@ -5298,7 +5414,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5310,7 +5426,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5323,7 +5439,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{61}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Counts) GetRequests() uint64 {
@@ -5408,7 +5524,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5420,7 +5536,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5433,7 +5549,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{62}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Drain) GetWhat() Drain_What {
@@ -5464,7 +5580,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5592,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5605,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{63}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Load) GetRequests() uint64 {
@@ -5527,7 +5643,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5539,7 +5655,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5552,7 +5668,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{64}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Forward) GetMethod() string {
@@ -5587,13 +5703,17 @@ var File_pyserve_fleet_v1_fleet_proto protoreflect.FileDescriptor
 
 const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\n" +
-	"\x1cpyserve/fleet/v1/fleet.proto\x12\x10pyserve.fleet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pyserve/fleet/v1/discovery.proto\x1a\x1apyserve/site/v1/site.proto\"j\n" +
+	"\x1cpyserve/fleet/v1/fleet.proto\x12\x10pyserve.fleet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pyserve/fleet/v1/discovery.proto\x1a\x1apyserve/site/v1/site.proto\"A\n" +
+	"\x10CheckNodeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
+	"\bkey_hash\x18\x02 \x01(\fR\akeyHash\"\x13\n" +
+	"\x11CheckNodeResponse\"j\n" +
 	"\rEnrollRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12/\n" +
 	"\x13certificate_request\x18\x03 \x01(\fR\x12certificateRequest\"H\n" +
 	"\x0eEnrollResponse\x126\n" +
-	"\bidentity\x18\x01 \x01(\v2\x1a.pyserve.fleet.v1.IdentityR\bidentity\"\xd8\x01\n" +
+	"\bidentity\x18\x01 \x01(\v2\x1a.pyserve.fleet.v1.IdentityR\bidentity\"\xf0\x01\n" +
 	"\vJoinRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
@@ -5601,20 +5721,22 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bendpoint\x18\x04 \x01(\tR\bendpoint\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x06 \x01(\fR\trequestId\x12'\n" +
+	"request_id\x18\x06 \x01(\fR\trequestId\x12\x16\n" +
+	"\x06expect\x18\a \x01(\rR\x06expect\x12'\n" +
 	"\x0fcommand_version\x182 \x01(\rR\x0ecommandVersion\"e\n" +
 	"\fJoinResponse\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x128\n" +
 	"\bidentity\x18\x02 \x03(\v2\x1c.pyserve.fleet.v1.SecretFileR\bidentity\"D\n" +
 	"\x11ProveTokenRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x14\n" +
-	"\x05proof\x18\x02 \x01(\fR\x05proof\"\xb0\x01\n" +
+	"\x05proof\x18\x02 \x01(\fR\x05proof\"\xca\x01\n" +
 	"\x12ProveTokenResponse\x12\x14\n" +
 	"\x05proof\x18\x01 \x01(\fR\x05proof\x12\x1c\n" +
 	"\tauthority\x18\x02 \x01(\fR\tauthority\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
 	"\binstance\x18\x04 \x01(\fR\binstance\x126\n" +
-	"\x05state\x18\x05 \x01(\x0e2 .pyserve.fleet.v1.BootstrapStateR\x05state\"4\n" +
+	"\x05state\x18\x05 \x01(\x0e2 .pyserve.fleet.v1.BootstrapStateR\x05state\x12\x18\n" +
+	"\acreator\x18\x06 \x01(\tR\acreator\"4\n" +
 	"\n" +
 	"SecretFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -5767,7 +5889,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bNeedFull\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\t\n" +
-	"\aLeaving\"\xd9\b\n" +
+	"\aLeaving\"\xfc\b\n" +
 	"\x06Status\x123\n" +
 	"\aapplied\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\aapplied\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12%\n" +
@@ -5794,7 +5916,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06purged\x18\xd8\x04 \x03(\v2$.pyserve.fleet.v1.Status.PurgedEntryR\x06purged\x12B\n" +
 	"\rmissing_sites\x18\xe0\x03 \x03(\v2\x1c.pyserve.site.v1.MissingSiteR\fmissingSites\x12+\n" +
 	"\x11config_file_error\x18\xec\x04 \x01(\tR\x0fconfigFileError\x12\x1c\n" +
-	"\thas_peers\x18\x80\x05 \x01(\bR\bhasPeers\x1a9\n" +
+	"\thas_peers\x18\x80\x05 \x01(\bR\bhasPeers\x12!\n" +
+	"\vunreachable\x18\x94\x05 \x03(\tR\vunreachable\x1a9\n" +
 	"\vPurgedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"N\n" +
@@ -6036,10 +6159,11 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06Enroll\x12\x1f.pyserve.fleet.v1.EnrollRequest\x1a .pyserve.fleet.v1.EnrollResponse\x12E\n" +
 	"\x04Join\x12\x1d.pyserve.fleet.v1.JoinRequest\x1a\x1e.pyserve.fleet.v1.JoinResponse\x12W\n" +
 	"\n" +
-	"ProveToken\x12#.pyserve.fleet.v1.ProveTokenRequest\x1a$.pyserve.fleet.v1.ProveTokenResponse2\x96\x01\n" +
+	"ProveToken\x12#.pyserve.fleet.v1.ProveTokenRequest\x1a$.pyserve.fleet.v1.ProveTokenResponse2\xec\x01\n" +
 	"\x05Fleet\x12C\n" +
 	"\aConnect\x12\x1a.pyserve.fleet.v1.FromNode\x1a\x18.pyserve.fleet.v1.ToNode(\x010\x01\x12H\n" +
-	"\x05Renew\x12\x1e.pyserve.fleet.v1.RenewRequest\x1a\x1f.pyserve.fleet.v1.RenewResponseB;Z9github.com/pyserve/pyserve/proto/pyserve/fleet/v1;fleetv1b\x06proto3"
+	"\x05Renew\x12\x1e.pyserve.fleet.v1.RenewRequest\x1a\x1f.pyserve.fleet.v1.RenewResponse\x12T\n" +
+	"\tCheckNode\x12\".pyserve.fleet.v1.CheckNodeRequest\x1a#.pyserve.fleet.v1.CheckNodeResponseB;Z9github.com/pyserve/pyserve/proto/pyserve/fleet/v1;fleetv1b\x06proto3"
 
 var (
 	file_pyserve_fleet_v1_fleet_proto_rawDescOnce sync.Once
@@ -6054,208 +6178,212 @@ func file_pyserve_fleet_v1_fleet_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_fleet_v1_fleet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(BootstrapState)(0),           // 0: pyserve.fleet.v1.BootstrapState
 	(BackendState)(0),             // 1: pyserve.fleet.v1.BackendState
 	(ReplayEffect)(0),             // 2: pyserve.fleet.v1.ReplayEffect
 	(Drain_What)(0),               // 3: pyserve.fleet.v1.Drain.What
-	(*EnrollRequest)(nil),         // 4: pyserve.fleet.v1.EnrollRequest
-	(*EnrollResponse)(nil),        // 5: pyserve.fleet.v1.EnrollResponse
-	(*JoinRequest)(nil),           // 6: pyserve.fleet.v1.JoinRequest
-	(*JoinResponse)(nil),          // 7: pyserve.fleet.v1.JoinResponse
-	(*ProveTokenRequest)(nil),     // 8: pyserve.fleet.v1.ProveTokenRequest
-	(*ProveTokenResponse)(nil),    // 9: pyserve.fleet.v1.ProveTokenResponse
-	(*SecretFile)(nil),            // 10: pyserve.fleet.v1.SecretFile
-	(*RenewRequest)(nil),          // 11: pyserve.fleet.v1.RenewRequest
-	(*RenewResponse)(nil),         // 12: pyserve.fleet.v1.RenewResponse
-	(*Identity)(nil),              // 13: pyserve.fleet.v1.Identity
-	(*FromNode)(nil),              // 14: pyserve.fleet.v1.FromNode
-	(*ToNode)(nil),                // 15: pyserve.fleet.v1.ToNode
-	(*Issued)(nil),                // 16: pyserve.fleet.v1.Issued
-	(*IssuedEntry)(nil),           // 17: pyserve.fleet.v1.IssuedEntry
-	(*IssuedVersion)(nil),         // 18: pyserve.fleet.v1.IssuedVersion
-	(*IssuedCertificate)(nil),     // 19: pyserve.fleet.v1.IssuedCertificate
-	(*DrainedBackend)(nil),        // 20: pyserve.fleet.v1.DrainedBackend
-	(*Maintenance)(nil),           // 21: pyserve.fleet.v1.Maintenance
-	(*Challenge)(nil),             // 22: pyserve.fleet.v1.Challenge
-	(*Redirect)(nil),              // 23: pyserve.fleet.v1.Redirect
-	(*Hello)(nil),                 // 24: pyserve.fleet.v1.Hello
-	(*Welcome)(nil),               // 25: pyserve.fleet.v1.Welcome
-	(*Controls)(nil),              // 26: pyserve.fleet.v1.Controls
-	(*GossipKeys)(nil),            // 27: pyserve.fleet.v1.GossipKeys
-	(*ReleaseKeys)(nil),           // 28: pyserve.fleet.v1.ReleaseKeys
-	(*AuthorityInUse)(nil),        // 29: pyserve.fleet.v1.AuthorityInUse
-	(*Release)(nil),               // 30: pyserve.fleet.v1.Release
-	(*Offer)(nil),                 // 31: pyserve.fleet.v1.Offer
-	(*OfferPart)(nil),             // 32: pyserve.fleet.v1.OfferPart
-	(*ResourceKey)(nil),           // 33: pyserve.fleet.v1.ResourceKey
-	(*Resource)(nil),              // 34: pyserve.fleet.v1.Resource
-	(*Prepared)(nil),              // 35: pyserve.fleet.v1.Prepared
-	(*Refusal)(nil),               // 36: pyserve.fleet.v1.Refusal
-	(*Commit)(nil),                // 37: pyserve.fleet.v1.Commit
-	(*Abort)(nil),                 // 38: pyserve.fleet.v1.Abort
-	(*Committed)(nil),             // 39: pyserve.fleet.v1.Committed
-	(*NeedFull)(nil),              // 40: pyserve.fleet.v1.NeedFull
-	(*Leaving)(nil),               // 41: pyserve.fleet.v1.Leaving
-	(*Status)(nil),                // 42: pyserve.fleet.v1.Status
-	(*ListenerStatus)(nil),        // 43: pyserve.fleet.v1.ListenerStatus
-	(*BackendStatus)(nil),         // 44: pyserve.fleet.v1.BackendStatus
-	(*EndpointStatus)(nil),        // 45: pyserve.fleet.v1.EndpointStatus
-	(*StaleName)(nil),             // 46: pyserve.fleet.v1.StaleName
-	(*Question)(nil),              // 47: pyserve.fleet.v1.Question
-	(*PoolProbe)(nil),             // 48: pyserve.fleet.v1.PoolProbe
-	(*UnreachablePools)(nil),      // 49: pyserve.fleet.v1.UnreachablePools
-	(*SiteAnnouncement)(nil),      // 50: pyserve.fleet.v1.SiteAnnouncement
-	(*Answer)(nil),                // 51: pyserve.fleet.v1.Answer
-	(*Replay)(nil),                // 52: pyserve.fleet.v1.Replay
-	(*MovedRequests)(nil),         // 53: pyserve.fleet.v1.MovedRequests
-	(*FailureRecord)(nil),         // 54: pyserve.fleet.v1.FailureRecord
-	(*FailedRequest)(nil),         // 55: pyserve.fleet.v1.FailedRequest
-	(*FailedAttempt)(nil),         // 56: pyserve.fleet.v1.FailedAttempt
-	(*Verdicts)(nil),              // 57: pyserve.fleet.v1.Verdicts
-	(*Evidence)(nil),              // 58: pyserve.fleet.v1.Evidence
-	(*Vote)(nil),                  // 59: pyserve.fleet.v1.Vote
-	(*TakeSample)(nil),            // 60: pyserve.fleet.v1.TakeSample
-	(*Sample)(nil),                // 61: pyserve.fleet.v1.Sample
-	(*RouteCounts)(nil),           // 62: pyserve.fleet.v1.RouteCounts
-	(*BackendCounts)(nil),         // 63: pyserve.fleet.v1.BackendCounts
-	(*EndpointTraffic)(nil),       // 64: pyserve.fleet.v1.EndpointTraffic
-	(*Counts)(nil),                // 65: pyserve.fleet.v1.Counts
-	(*Drain)(nil),                 // 66: pyserve.fleet.v1.Drain
-	(*Load)(nil),                  // 67: pyserve.fleet.v1.Load
-	(*Forward)(nil),               // 68: pyserve.fleet.v1.Forward
-	nil,                           // 69: pyserve.fleet.v1.Status.PurgedEntry
-	nil,                           // 70: pyserve.fleet.v1.UnreachablePools.LiveEntry
-	nil,                           // 71: pyserve.fleet.v1.UnreachablePools.PreparedEntry
-	(*EndpointUpdate)(nil),        // 72: pyserve.fleet.v1.EndpointUpdate
-	(*timestamppb.Timestamp)(nil), // 73: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 74: google.protobuf.Duration
-	(*KnownEndpoints)(nil),        // 75: pyserve.fleet.v1.KnownEndpoints
-	(*EndpointVersion)(nil),       // 76: pyserve.fleet.v1.EndpointVersion
-	(*DockerReport)(nil),          // 77: pyserve.fleet.v1.DockerReport
-	(*v1.MissingSite)(nil),        // 78: pyserve.site.v1.MissingSite
-	(*EndpointQuery)(nil),         // 79: pyserve.fleet.v1.EndpointQuery
-	(*EndpointProgress)(nil),      // 80: pyserve.fleet.v1.EndpointProgress
+	(*CheckNodeRequest)(nil),      // 4: pyserve.fleet.v1.CheckNodeRequest
+	(*CheckNodeResponse)(nil),     // 5: pyserve.fleet.v1.CheckNodeResponse
+	(*EnrollRequest)(nil),         // 6: pyserve.fleet.v1.EnrollRequest
+	(*EnrollResponse)(nil),        // 7: pyserve.fleet.v1.EnrollResponse
+	(*JoinRequest)(nil),           // 8: pyserve.fleet.v1.JoinRequest
+	(*JoinResponse)(nil),          // 9: pyserve.fleet.v1.JoinResponse
+	(*ProveTokenRequest)(nil),     // 10: pyserve.fleet.v1.ProveTokenRequest
+	(*ProveTokenResponse)(nil),    // 11: pyserve.fleet.v1.ProveTokenResponse
+	(*SecretFile)(nil),            // 12: pyserve.fleet.v1.SecretFile
+	(*RenewRequest)(nil),          // 13: pyserve.fleet.v1.RenewRequest
+	(*RenewResponse)(nil),         // 14: pyserve.fleet.v1.RenewResponse
+	(*Identity)(nil),              // 15: pyserve.fleet.v1.Identity
+	(*FromNode)(nil),              // 16: pyserve.fleet.v1.FromNode
+	(*ToNode)(nil),                // 17: pyserve.fleet.v1.ToNode
+	(*Issued)(nil),                // 18: pyserve.fleet.v1.Issued
+	(*IssuedEntry)(nil),           // 19: pyserve.fleet.v1.IssuedEntry
+	(*IssuedVersion)(nil),         // 20: pyserve.fleet.v1.IssuedVersion
+	(*IssuedCertificate)(nil),     // 21: pyserve.fleet.v1.IssuedCertificate
+	(*DrainedBackend)(nil),        // 22: pyserve.fleet.v1.DrainedBackend
+	(*Maintenance)(nil),           // 23: pyserve.fleet.v1.Maintenance
+	(*Challenge)(nil),             // 24: pyserve.fleet.v1.Challenge
+	(*Redirect)(nil),              // 25: pyserve.fleet.v1.Redirect
+	(*Hello)(nil),                 // 26: pyserve.fleet.v1.Hello
+	(*Welcome)(nil),               // 27: pyserve.fleet.v1.Welcome
+	(*Controls)(nil),              // 28: pyserve.fleet.v1.Controls
+	(*GossipKeys)(nil),            // 29: pyserve.fleet.v1.GossipKeys
+	(*ReleaseKeys)(nil),           // 30: pyserve.fleet.v1.ReleaseKeys
+	(*AuthorityInUse)(nil),        // 31: pyserve.fleet.v1.AuthorityInUse
+	(*Release)(nil),               // 32: pyserve.fleet.v1.Release
+	(*Offer)(nil),                 // 33: pyserve.fleet.v1.Offer
+	(*OfferPart)(nil),             // 34: pyserve.fleet.v1.OfferPart
+	(*ResourceKey)(nil),           // 35: pyserve.fleet.v1.ResourceKey
+	(*Resource)(nil),              // 36: pyserve.fleet.v1.Resource
+	(*Prepared)(nil),              // 37: pyserve.fleet.v1.Prepared
+	(*Refusal)(nil),               // 38: pyserve.fleet.v1.Refusal
+	(*Commit)(nil),                // 39: pyserve.fleet.v1.Commit
+	(*Abort)(nil),                 // 40: pyserve.fleet.v1.Abort
+	(*Committed)(nil),             // 41: pyserve.fleet.v1.Committed
+	(*NeedFull)(nil),              // 42: pyserve.fleet.v1.NeedFull
+	(*Leaving)(nil),               // 43: pyserve.fleet.v1.Leaving
+	(*Status)(nil),                // 44: pyserve.fleet.v1.Status
+	(*ListenerStatus)(nil),        // 45: pyserve.fleet.v1.ListenerStatus
+	(*BackendStatus)(nil),         // 46: pyserve.fleet.v1.BackendStatus
+	(*EndpointStatus)(nil),        // 47: pyserve.fleet.v1.EndpointStatus
+	(*StaleName)(nil),             // 48: pyserve.fleet.v1.StaleName
+	(*Question)(nil),              // 49: pyserve.fleet.v1.Question
+	(*PoolProbe)(nil),             // 50: pyserve.fleet.v1.PoolProbe
+	(*UnreachablePools)(nil),      // 51: pyserve.fleet.v1.UnreachablePools
+	(*SiteAnnouncement)(nil),      // 52: pyserve.fleet.v1.SiteAnnouncement
+	(*Answer)(nil),                // 53: pyserve.fleet.v1.Answer
+	(*Replay)(nil),                // 54: pyserve.fleet.v1.Replay
+	(*MovedRequests)(nil),         // 55: pyserve.fleet.v1.MovedRequests
+	(*FailureRecord)(nil),         // 56: pyserve.fleet.v1.FailureRecord
+	(*FailedRequest)(nil),         // 57: pyserve.fleet.v1.FailedRequest
+	(*FailedAttempt)(nil),         // 58: pyserve.fleet.v1.FailedAttempt
+	(*Verdicts)(nil),              // 59: pyserve.fleet.v1.Verdicts
+	(*Evidence)(nil),              // 60: pyserve.fleet.v1.Evidence
+	(*Vote)(nil),                  // 61: pyserve.fleet.v1.Vote
+	(*TakeSample)(nil),            // 62: pyserve.fleet.v1.TakeSample
+	(*Sample)(nil),                // 63: pyserve.fleet.v1.Sample
+	(*RouteCounts)(nil),           // 64: pyserve.fleet.v1.RouteCounts
+	(*BackendCounts)(nil),         // 65: pyserve.fleet.v1.BackendCounts
+	(*EndpointTraffic)(nil),       // 66: pyserve.fleet.v1.EndpointTraffic
+	(*Counts)(nil),                // 67: pyserve.fleet.v1.Counts
+	(*Drain)(nil),                 // 68: pyserve.fleet.v1.Drain
+	(*Load)(nil),                  // 69: pyserve.fleet.v1.Load
+	(*Forward)(nil),               // 70: pyserve.fleet.v1.Forward
+	nil,                           // 71: pyserve.fleet.v1.Status.PurgedEntry
+	nil,                           // 72: pyserve.fleet.v1.UnreachablePools.LiveEntry
+	nil,                           // 73: pyserve.fleet.v1.UnreachablePools.PreparedEntry
+	(*EndpointUpdate)(nil),        // 74: pyserve.fleet.v1.EndpointUpdate
+	(*timestamppb.Timestamp)(nil), // 75: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 76: google.protobuf.Duration
+	(*KnownEndpoints)(nil),        // 77: pyserve.fleet.v1.KnownEndpoints
+	(*EndpointVersion)(nil),       // 78: pyserve.fleet.v1.EndpointVersion
+	(*DockerReport)(nil),          // 79: pyserve.fleet.v1.DockerReport
+	(*v1.MissingSite)(nil),        // 80: pyserve.site.v1.MissingSite
+	(*EndpointQuery)(nil),         // 81: pyserve.fleet.v1.EndpointQuery
+	(*EndpointProgress)(nil),      // 82: pyserve.fleet.v1.EndpointProgress
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
-	13,  // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
-	10,  // 1: pyserve.fleet.v1.JoinResponse.identity:type_name -> pyserve.fleet.v1.SecretFile
+	15,  // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
+	12,  // 1: pyserve.fleet.v1.JoinResponse.identity:type_name -> pyserve.fleet.v1.SecretFile
 	0,   // 2: pyserve.fleet.v1.ProveTokenResponse.state:type_name -> pyserve.fleet.v1.BootstrapState
-	13,  // 3: pyserve.fleet.v1.RenewResponse.identity:type_name -> pyserve.fleet.v1.Identity
-	24,  // 4: pyserve.fleet.v1.FromNode.hello:type_name -> pyserve.fleet.v1.Hello
-	35,  // 5: pyserve.fleet.v1.FromNode.prepared:type_name -> pyserve.fleet.v1.Prepared
-	39,  // 6: pyserve.fleet.v1.FromNode.committed:type_name -> pyserve.fleet.v1.Committed
-	40,  // 7: pyserve.fleet.v1.FromNode.need_full:type_name -> pyserve.fleet.v1.NeedFull
-	42,  // 8: pyserve.fleet.v1.FromNode.status:type_name -> pyserve.fleet.v1.Status
-	41,  // 9: pyserve.fleet.v1.FromNode.leaving:type_name -> pyserve.fleet.v1.Leaving
-	51,  // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
-	25,  // 11: pyserve.fleet.v1.ToNode.welcome:type_name -> pyserve.fleet.v1.Welcome
-	31,  // 12: pyserve.fleet.v1.ToNode.offer:type_name -> pyserve.fleet.v1.Offer
-	32,  // 13: pyserve.fleet.v1.ToNode.offer_part:type_name -> pyserve.fleet.v1.OfferPart
-	37,  // 14: pyserve.fleet.v1.ToNode.commit:type_name -> pyserve.fleet.v1.Commit
-	38,  // 15: pyserve.fleet.v1.ToNode.abort:type_name -> pyserve.fleet.v1.Abort
-	47,  // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
-	29,  // 17: pyserve.fleet.v1.ToNode.authority:type_name -> pyserve.fleet.v1.AuthorityInUse
-	27,  // 18: pyserve.fleet.v1.ToNode.gossip_keys:type_name -> pyserve.fleet.v1.GossipKeys
-	28,  // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
-	26,  // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
-	23,  // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
-	72,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
-	16,  // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
-	17,  // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
-	18,  // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
-	73,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
-	73,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
-	73,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
-	74,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
-	30,  // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
-	30,  // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
-	75,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
-	18,  // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	18,  // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	30,  // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
-	33,  // 36: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
-	34,  // 37: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
-	36,  // 38: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
-	30,  // 39: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
-	30,  // 40: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
-	44,  // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	36,  // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
-	18,  // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	76,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
-	77,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
-	43,  // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	46,  // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	69,  // 48: pyserve.fleet.v1.Status.purged:type_name -> pyserve.fleet.v1.Status.PurgedEntry
-	78,  // 49: pyserve.fleet.v1.Status.missing_sites:type_name -> pyserve.site.v1.MissingSite
+	15,  // 3: pyserve.fleet.v1.RenewResponse.identity:type_name -> pyserve.fleet.v1.Identity
+	26,  // 4: pyserve.fleet.v1.FromNode.hello:type_name -> pyserve.fleet.v1.Hello
+	37,  // 5: pyserve.fleet.v1.FromNode.prepared:type_name -> pyserve.fleet.v1.Prepared
+	41,  // 6: pyserve.fleet.v1.FromNode.committed:type_name -> pyserve.fleet.v1.Committed
+	42,  // 7: pyserve.fleet.v1.FromNode.need_full:type_name -> pyserve.fleet.v1.NeedFull
+	44,  // 8: pyserve.fleet.v1.FromNode.status:type_name -> pyserve.fleet.v1.Status
+	43,  // 9: pyserve.fleet.v1.FromNode.leaving:type_name -> pyserve.fleet.v1.Leaving
+	53,  // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
+	27,  // 11: pyserve.fleet.v1.ToNode.welcome:type_name -> pyserve.fleet.v1.Welcome
+	33,  // 12: pyserve.fleet.v1.ToNode.offer:type_name -> pyserve.fleet.v1.Offer
+	34,  // 13: pyserve.fleet.v1.ToNode.offer_part:type_name -> pyserve.fleet.v1.OfferPart
+	39,  // 14: pyserve.fleet.v1.ToNode.commit:type_name -> pyserve.fleet.v1.Commit
+	40,  // 15: pyserve.fleet.v1.ToNode.abort:type_name -> pyserve.fleet.v1.Abort
+	49,  // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
+	31,  // 17: pyserve.fleet.v1.ToNode.authority:type_name -> pyserve.fleet.v1.AuthorityInUse
+	29,  // 18: pyserve.fleet.v1.ToNode.gossip_keys:type_name -> pyserve.fleet.v1.GossipKeys
+	30,  // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
+	28,  // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
+	25,  // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
+	74,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
+	18,  // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
+	19,  // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
+	20,  // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
+	75,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
+	75,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
+	75,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
+	76,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
+	32,  // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
+	32,  // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
+	77,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
+	20,  // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	20,  // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	32,  // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
+	35,  // 36: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
+	36,  // 37: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
+	38,  // 38: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
+	32,  // 39: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
+	32,  // 40: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
+	46,  // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	38,  // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
+	20,  // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	78,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	79,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	45,  // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	48,  // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	71,  // 48: pyserve.fleet.v1.Status.purged:type_name -> pyserve.fleet.v1.Status.PurgedEntry
+	80,  // 49: pyserve.fleet.v1.Status.missing_sites:type_name -> pyserve.site.v1.MissingSite
 	1,   // 50: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	73,  // 51: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
-	45,  // 52: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
+	75,  // 51: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	47,  // 52: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
 	1,   // 53: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	73,  // 54: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
-	73,  // 55: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
-	66,  // 56: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
-	60,  // 57: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	79,  // 58: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
-	30,  // 59: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
-	50,  // 60: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
-	48,  // 61: pyserve.fleet.v1.Question.probe:type_name -> pyserve.fleet.v1.PoolProbe
-	30,  // 62: pyserve.fleet.v1.PoolProbe.release:type_name -> pyserve.fleet.v1.Release
-	70,  // 63: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
-	71,  // 64: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
-	68,  // 65: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	44,  // 66: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	67,  // 67: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	61,  // 68: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	57,  // 69: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	80,  // 70: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
-	64,  // 71: pyserve.fleet.v1.Answer.endpoint_traffic:type_name -> pyserve.fleet.v1.EndpointTraffic
-	54,  // 72: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	52,  // 73: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	49,  // 74: pyserve.fleet.v1.Answer.unreachable:type_name -> pyserve.fleet.v1.UnreachablePools
-	74,  // 75: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	53,  // 76: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	53,  // 77: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	75,  // 54: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
+	75,  // 55: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
+	68,  // 56: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	62,  // 57: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
+	81,  // 58: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	32,  // 59: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
+	52,  // 60: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
+	50,  // 61: pyserve.fleet.v1.Question.probe:type_name -> pyserve.fleet.v1.PoolProbe
+	32,  // 62: pyserve.fleet.v1.PoolProbe.release:type_name -> pyserve.fleet.v1.Release
+	72,  // 63: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
+	73,  // 64: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
+	70,  // 65: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	46,  // 66: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	69,  // 67: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	63,  // 68: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	59,  // 69: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	82,  // 70: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	66,  // 71: pyserve.fleet.v1.Answer.endpoint_traffic:type_name -> pyserve.fleet.v1.EndpointTraffic
+	56,  // 72: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	54,  // 73: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	51,  // 74: pyserve.fleet.v1.Answer.unreachable:type_name -> pyserve.fleet.v1.UnreachablePools
+	76,  // 75: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	55,  // 76: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	55,  // 77: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
 	2,   // 78: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	55,  // 79: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	55,  // 80: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	55,  // 81: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	73,  // 82: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	74,  // 83: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	56,  // 84: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	74,  // 85: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	58,  // 86: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	44,  // 87: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	44,  // 88: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	59,  // 89: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	73,  // 90: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	73,  // 91: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	74,  // 92: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	74,  // 93: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	67,  // 94: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	65,  // 95: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	62,  // 96: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	63,  // 97: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	65,  // 98: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	65,  // 99: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	63,  // 100: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
-	65,  // 101: pyserve.fleet.v1.EndpointTraffic.queried:type_name -> pyserve.fleet.v1.Counts
-	65,  // 102: pyserve.fleet.v1.EndpointTraffic.others:type_name -> pyserve.fleet.v1.Counts
+	57,  // 79: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	57,  // 80: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	57,  // 81: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	75,  // 82: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	76,  // 83: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	58,  // 84: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	76,  // 85: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	60,  // 86: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	46,  // 87: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	46,  // 88: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	61,  // 89: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	75,  // 90: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	75,  // 91: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	76,  // 92: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	76,  // 93: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	69,  // 94: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	67,  // 95: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	64,  // 96: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	65,  // 97: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	67,  // 98: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	67,  // 99: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	65,  // 100: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
+	67,  // 101: pyserve.fleet.v1.EndpointTraffic.queried:type_name -> pyserve.fleet.v1.Counts
+	67,  // 102: pyserve.fleet.v1.EndpointTraffic.others:type_name -> pyserve.fleet.v1.Counts
 	3,   // 103: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	74,  // 104: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	4,   // 105: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	6,   // 106: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	8,   // 107: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	14,  // 108: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	11,  // 109: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	5,   // 110: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	7,   // 111: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	9,   // 112: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	15,  // 113: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	12,  // 114: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	110, // [110:115] is the sub-list for method output_type
-	105, // [105:110] is the sub-list for method input_type
+	76,  // 104: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	6,   // 105: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	8,   // 106: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	10,  // 107: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	16,  // 108: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	13,  // 109: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	4,   // 110: pyserve.fleet.v1.Fleet.CheckNode:input_type -> pyserve.fleet.v1.CheckNodeRequest
+	7,   // 111: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	9,   // 112: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	11,  // 113: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	17,  // 114: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	14,  // 115: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	5,   // 116: pyserve.fleet.v1.Fleet.CheckNode:output_type -> pyserve.fleet.v1.CheckNodeResponse
+	111, // [111:117] is the sub-list for method output_type
+	105, // [105:111] is the sub-list for method input_type
 	105, // [105:105] is the sub-list for extension type_name
 	105, // [105:105] is the sub-list for extension extendee
 	0,   // [0:105] is the sub-list for field type_name
@@ -6267,7 +6395,7 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 		return
 	}
 	file_pyserve_fleet_v1_discovery_proto_init()
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[10].OneofWrappers = []any{
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[12].OneofWrappers = []any{
 		(*FromNode_Hello)(nil),
 		(*FromNode_Prepared)(nil),
 		(*FromNode_Committed)(nil),
@@ -6276,7 +6404,7 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 		(*FromNode_Leaving)(nil),
 		(*FromNode_Answer)(nil),
 	}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[11].OneofWrappers = []any{
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[13].OneofWrappers = []any{
 		(*ToNode_Welcome)(nil),
 		(*ToNode_Offer)(nil),
 		(*ToNode_OfferPart)(nil),
@@ -6291,15 +6419,15 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 		(*ToNode_Endpoints)(nil),
 		(*ToNode_Issued)(nil),
 	}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[57].OneofWrappers = []any{}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[61].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[59].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_fleet_v1_fleet_proto_rawDesc), len(file_pyserve_fleet_v1_fleet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   68,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

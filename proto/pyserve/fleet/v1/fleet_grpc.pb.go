@@ -220,8 +220,9 @@ var Enrollment_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Fleet_Connect_FullMethodName = "/pyserve.fleet.v1.Fleet/Connect"
-	Fleet_Renew_FullMethodName   = "/pyserve.fleet.v1.Fleet/Renew"
+	Fleet_Connect_FullMethodName   = "/pyserve.fleet.v1.Fleet/Connect"
+	Fleet_Renew_FullMethodName     = "/pyserve.fleet.v1.Fleet/Renew"
+	Fleet_CheckNode_FullMethodName = "/pyserve.fleet.v1.Fleet/CheckNode"
 )
 
 // FleetClient is the client API for Fleet service.
@@ -234,6 +235,9 @@ type FleetClient interface {
 	Connect(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[FromNode, ToNode], error)
 	// Renew exchanges a certificate request for a new certificate with the same name and key.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
+	// CheckNode succeeds if another node is registered with this key. A node calls it before it gives
+	// that node its bundle. Control nodes before 0.5.0 lack it.
+	CheckNode(ctx context.Context, in *CheckNodeRequest, opts ...grpc.CallOption) (*CheckNodeResponse, error)
 }
 
 type fleetClient struct {
@@ -267,6 +271,16 @@ func (c *fleetClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.
 	return out, nil
 }
 
+func (c *fleetClient) CheckNode(ctx context.Context, in *CheckNodeRequest, opts ...grpc.CallOption) (*CheckNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckNodeResponse)
+	err := c.cc.Invoke(ctx, Fleet_CheckNode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // FleetServer is the server API for Fleet service.
 // All implementations must embed UnimplementedFleetServer
 // for forward compatibility.
@@ -277,6 +291,9 @@ type FleetServer interface {
 	Connect(grpc.BidiStreamingServer[FromNode, ToNode]) error
 	// Renew exchanges a certificate request for a new certificate with the same name and key.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
+	// CheckNode succeeds if another node is registered with this key. A node calls it before it gives
+	// that node its bundle. Control nodes before 0.5.0 lack it.
+	CheckNode(context.Context, *CheckNodeRequest) (*CheckNodeResponse, error)
 	mustEmbedUnimplementedFleetServer()
 }
 
@@ -292,6 +309,9 @@ func (UnimplementedFleetServer) Connect(grpc.BidiStreamingServer[FromNode, ToNod
 }
 func (UnimplementedFleetServer) Renew(context.Context, *RenewRequest) (*RenewResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Renew not implemented")
+}
+func (UnimplementedFleetServer) CheckNode(context.Context, *CheckNodeRequest) (*CheckNodeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckNode not implemented")
 }
 func (UnimplementedFleetServer) mustEmbedUnimplementedFleetServer() {}
 func (UnimplementedFleetServer) testEmbeddedByValue()               {}
@@ -339,6 +359,24 @@ func _Fleet_Renew_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Fleet_CheckNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(FleetServer).CheckNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Fleet_CheckNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(FleetServer).CheckNode(ctx, req.(*CheckNodeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Fleet_ServiceDesc is the grpc.ServiceDesc for Fleet service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -349,6 +387,10 @@ var Fleet_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Renew",
 			Handler:    _Fleet_Renew_Handler,
+		},
+		{
+			MethodName: "CheckNode",
+			Handler:    _Fleet_CheckNode_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

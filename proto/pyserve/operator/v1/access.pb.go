@@ -74,6 +74,87 @@ func (TokenKind) EnumDescriptor() ([]byte, []int) {
 	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{0}
 }
 
+type TakeOverRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOverRequest) Reset() {
+	*x = TakeOverRequest{}
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOverRequest) ProtoMessage() {}
+
+func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
+func (*TakeOverRequest) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{0}
+}
+
+type TakeOverResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if the cluster was already in charge.
+	Changed       bool `protobuf:"varint,1,opt,name=changed,proto3" json:"changed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOverResponse) Reset() {
+	*x = TakeOverResponse{}
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOverResponse) ProtoMessage() {}
+
+func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
+func (*TakeOverResponse) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TakeOverResponse) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
 type BackupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -82,7 +163,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[0]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -94,7 +175,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[0]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -107,7 +188,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{0}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{2}
 }
 
 type BackupResponse struct {
@@ -119,7 +200,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[1]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -131,7 +212,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[1]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -144,7 +225,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{1}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -167,7 +248,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[2]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -179,7 +260,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[2]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -192,7 +273,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{2}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RestoreRequest) GetMessage() isRestoreRequest_Message {
@@ -249,7 +330,7 @@ type RestorePart struct {
 
 func (x *RestorePart) Reset() {
 	*x = RestorePart{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[3]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -261,7 +342,7 @@ func (x *RestorePart) String() string {
 func (*RestorePart) ProtoMessage() {}
 
 func (x *RestorePart) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[3]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -274,7 +355,7 @@ func (x *RestorePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePart.ProtoReflect.Descriptor instead.
 func (*RestorePart) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RestorePart) GetData() []byte {
@@ -299,14 +380,16 @@ func (x *RestorePart) GetSealKey() []byte {
 }
 
 type RestoreConfirmation struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Treat the result as a copy of a running cluster. It requires RestorePlan.can_test.
+	Test          bool `protobuf:"varint,1,opt,name=test,proto3" json:"test,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreConfirmation) Reset() {
 	*x = RestoreConfirmation{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[4]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -318,7 +401,7 @@ func (x *RestoreConfirmation) String() string {
 func (*RestoreConfirmation) ProtoMessage() {}
 
 func (x *RestoreConfirmation) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[4]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -331,7 +414,14 @@ func (x *RestoreConfirmation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreConfirmation.ProtoReflect.Descriptor instead.
 func (*RestoreConfirmation) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RestoreConfirmation) GetTest() bool {
+	if x != nil {
+		return x.Test
+	}
+	return false
 }
 
 type RestoreResponse struct {
@@ -347,7 +437,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[5]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -359,7 +449,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[5]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,7 +462,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RestoreResponse) GetMessage() isRestoreResponse_Message {
@@ -433,14 +523,16 @@ type RestorePlan struct {
 	// trail.
 	Merge *RestoreMerge `protobuf:"bytes,8,opt,name=merge,proto3" json:"merge,omitempty"`
 	// What the restore cannot recover, and what to do about it.
-	Warnings      []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The cluster has no config, or is already a copy. False from control nodes before 0.5.0.
+	CanTest       bool `protobuf:"varint,10,opt,name=can_test,json=canTest,proto3" json:"can_test,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestorePlan) Reset() {
 	*x = RestorePlan{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[6]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -452,7 +544,7 @@ func (x *RestorePlan) String() string {
 func (*RestorePlan) ProtoMessage() {}
 
 func (x *RestorePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[6]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -465,7 +557,7 @@ func (x *RestorePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePlan.ProtoReflect.Descriptor instead.
 func (*RestorePlan) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RestorePlan) GetCreated() *timestamppb.Timestamp {
@@ -531,6 +623,13 @@ func (x *RestorePlan) GetWarnings() []string {
 	return nil
 }
 
+func (x *RestorePlan) GetCanTest() bool {
+	if x != nil {
+		return x.CanTest
+	}
+	return false
+}
+
 // RestoreMerge counts the records that a restore would add to the cluster.
 type RestoreMerge struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -548,7 +647,7 @@ type RestoreMerge struct {
 
 func (x *RestoreMerge) Reset() {
 	*x = RestoreMerge{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +659,7 @@ func (x *RestoreMerge) String() string {
 func (*RestoreMerge) ProtoMessage() {}
 
 func (x *RestoreMerge) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[7]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -573,7 +672,7 @@ func (x *RestoreMerge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMerge.ProtoReflect.Descriptor instead.
 func (*RestoreMerge) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RestoreMerge) GetContexts() uint32 {
@@ -623,14 +722,16 @@ type RestoreResult struct {
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Digest   string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	// The epoch that the restore starts.
-	Epoch         uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// If set, the cluster is a copy that leaves the original alone, for this reason.
+	CopyReason    string `protobuf:"bytes,4,opt,name=copy_reason,json=copyReason,proto3" json:"copy_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreResult) Reset() {
 	*x = RestoreResult{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -642,7 +743,7 @@ func (x *RestoreResult) String() string {
 func (*RestoreResult) ProtoMessage() {}
 
 func (x *RestoreResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[8]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -655,7 +756,7 @@ func (x *RestoreResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResult.ProtoReflect.Descriptor instead.
 func (*RestoreResult) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RestoreResult) GetRevision() uint64 {
@@ -679,6 +780,13 @@ func (x *RestoreResult) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *RestoreResult) GetCopyReason() string {
+	if x != nil {
+		return x.CopyReason
+	}
+	return ""
+}
+
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  TokenKind              `protobuf:"varint,1,opt,name=kind,proto3,enum=pyserve.operator.v1.TokenKind" json:"kind,omitempty"`
@@ -696,7 +804,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +816,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[9]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +829,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateTokenRequest) GetKind() TokenKind {
@@ -770,7 +878,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +890,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +903,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -820,7 +928,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +940,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +953,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{13}
 }
 
 type ListTokensResponse struct {
@@ -857,7 +965,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -869,7 +977,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -882,7 +990,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenSummary {
@@ -915,7 +1023,7 @@ type TokenSummary struct {
 
 func (x *TokenSummary) Reset() {
 	*x = TokenSummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +1035,7 @@ func (x *TokenSummary) String() string {
 func (*TokenSummary) ProtoMessage() {}
 
 func (x *TokenSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +1048,7 @@ func (x *TokenSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenSummary.ProtoReflect.Descriptor instead.
 func (*TokenSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TokenSummary) GetId() string {
@@ -1022,7 +1130,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1142,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1155,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RevokeTokenRequest) GetId() string {
@@ -1068,7 +1176,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1080,7 +1188,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1093,7 +1201,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RevokeTokenResponse) GetSummary() *TokenSummary {
@@ -1119,7 +1227,7 @@ type RevokeNodeRequest struct {
 
 func (x *RevokeNodeRequest) Reset() {
 	*x = RevokeNodeRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1239,7 @@ func (x *RevokeNodeRequest) String() string {
 func (*RevokeNodeRequest) ProtoMessage() {}
 
 func (x *RevokeNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1252,7 @@ func (x *RevokeNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeNodeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeNodeRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RevokeNodeRequest) GetName() string {
@@ -1164,7 +1272,7 @@ type RevokeNodeResponse struct {
 
 func (x *RevokeNodeResponse) Reset() {
 	*x = RevokeNodeResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1176,7 +1284,7 @@ func (x *RevokeNodeResponse) String() string {
 func (*RevokeNodeResponse) ProtoMessage() {}
 
 func (x *RevokeNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1189,7 +1297,7 @@ func (x *RevokeNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeNodeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeNodeResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RevokeNodeResponse) GetConnected() bool {
@@ -1217,7 +1325,7 @@ type CreateContextRequest struct {
 
 func (x *CreateContextRequest) Reset() {
 	*x = CreateContextRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1337,7 @@ func (x *CreateContextRequest) String() string {
 func (*CreateContextRequest) ProtoMessage() {}
 
 func (x *CreateContextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1350,7 @@ func (x *CreateContextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateContextRequest.ProtoReflect.Descriptor instead.
 func (*CreateContextRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CreateContextRequest) GetName() string {
@@ -1295,7 +1403,7 @@ type CreateContextResponse struct {
 
 func (x *CreateContextResponse) Reset() {
 	*x = CreateContextResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1415,7 @@ func (x *CreateContextResponse) String() string {
 func (*CreateContextResponse) ProtoMessage() {}
 
 func (x *CreateContextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1428,7 @@ func (x *CreateContextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateContextResponse.ProtoReflect.Descriptor instead.
 func (*CreateContextResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CreateContextResponse) GetCluster() string {
@@ -1366,7 +1474,7 @@ type ListContextsRequest struct {
 
 func (x *ListContextsRequest) Reset() {
 	*x = ListContextsRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1486,7 @@ func (x *ListContextsRequest) String() string {
 func (*ListContextsRequest) ProtoMessage() {}
 
 func (x *ListContextsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1499,7 @@ func (x *ListContextsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListContextsRequest.ProtoReflect.Descriptor instead.
 func (*ListContextsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{22}
 }
 
 type ListContextsResponse struct {
@@ -1406,7 +1514,7 @@ type ListContextsResponse struct {
 
 func (x *ListContextsResponse) Reset() {
 	*x = ListContextsResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1418,7 +1526,7 @@ func (x *ListContextsResponse) String() string {
 func (*ListContextsResponse) ProtoMessage() {}
 
 func (x *ListContextsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1431,7 +1539,7 @@ func (x *ListContextsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListContextsResponse.ProtoReflect.Descriptor instead.
 func (*ListContextsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListContextsResponse) GetContexts() []*ContextSummary {
@@ -1469,7 +1577,7 @@ type ContextSummary struct {
 
 func (x *ContextSummary) Reset() {
 	*x = ContextSummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1589,7 @@ func (x *ContextSummary) String() string {
 func (*ContextSummary) ProtoMessage() {}
 
 func (x *ContextSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1602,7 @@ func (x *ContextSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContextSummary.ProtoReflect.Descriptor instead.
 func (*ContextSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ContextSummary) GetName() string {
@@ -1569,7 +1677,7 @@ type RevokeContextRequest struct {
 
 func (x *RevokeContextRequest) Reset() {
 	*x = RevokeContextRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1689,7 @@ func (x *RevokeContextRequest) String() string {
 func (*RevokeContextRequest) ProtoMessage() {}
 
 func (x *RevokeContextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1702,7 @@ func (x *RevokeContextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeContextRequest.ProtoReflect.Descriptor instead.
 func (*RevokeContextRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RevokeContextRequest) GetName() string {
@@ -1616,7 +1724,7 @@ type RevokeContextResponse struct {
 
 func (x *RevokeContextResponse) Reset() {
 	*x = RevokeContextResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +1736,7 @@ func (x *RevokeContextResponse) String() string {
 func (*RevokeContextResponse) ProtoMessage() {}
 
 func (x *RevokeContextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +1749,7 @@ func (x *RevokeContextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeContextResponse.ProtoReflect.Descriptor instead.
 func (*RevokeContextResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RevokeContextResponse) GetRevoked() []*ContextSummary {
@@ -1666,7 +1774,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1678,7 +1786,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1691,7 +1799,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{27}
 }
 
 type ListAuditResponse struct {
@@ -1706,7 +1814,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +1826,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +1839,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListAuditResponse) GetAnchorSequence() uint64 {
@@ -1781,7 +1889,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +1901,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +1914,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AuditEntry) GetSequence() uint64 {
@@ -1894,7 +2002,7 @@ type RotateAuthorityRequest struct {
 
 func (x *RotateAuthorityRequest) Reset() {
 	*x = RotateAuthorityRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +2014,7 @@ func (x *RotateAuthorityRequest) String() string {
 func (*RotateAuthorityRequest) ProtoMessage() {}
 
 func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +2027,7 @@ func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RotateAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{30}
 }
 
 type RotateAuthorityResponse struct {
@@ -1931,7 +2039,7 @@ type RotateAuthorityResponse struct {
 
 func (x *RotateAuthorityResponse) Reset() {
 	*x = RotateAuthorityResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1943,7 +2051,7 @@ func (x *RotateAuthorityResponse) String() string {
 func (*RotateAuthorityResponse) ProtoMessage() {}
 
 func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1956,7 +2064,7 @@ func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RotateAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RotateAuthorityResponse) GetAuthority() *AuthoritySummary {
@@ -1974,7 +2082,7 @@ type FinishRotationRequest struct {
 
 func (x *FinishRotationRequest) Reset() {
 	*x = FinishRotationRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1986,7 +2094,7 @@ func (x *FinishRotationRequest) String() string {
 func (*FinishRotationRequest) ProtoMessage() {}
 
 func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1999,7 +2107,7 @@ func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationRequest.ProtoReflect.Descriptor instead.
 func (*FinishRotationRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{32}
 }
 
 type FinishRotationResponse struct {
@@ -2011,7 +2119,7 @@ type FinishRotationResponse struct {
 
 func (x *FinishRotationResponse) Reset() {
 	*x = FinishRotationResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2131,7 @@ func (x *FinishRotationResponse) String() string {
 func (*FinishRotationResponse) ProtoMessage() {}
 
 func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2144,7 @@ func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationResponse.ProtoReflect.Descriptor instead.
 func (*FinishRotationResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FinishRotationResponse) GetAuthority() *AuthoritySummary {
@@ -2054,7 +2162,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2066,7 +2174,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2079,7 +2187,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{34}
 }
 
 type GetAuthorityResponse struct {
@@ -2091,7 +2199,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +2211,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +2224,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetAuthorityResponse) GetAuthority() *AuthoritySummary {
@@ -2143,7 +2251,7 @@ type AuthoritySummary struct {
 
 func (x *AuthoritySummary) Reset() {
 	*x = AuthoritySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2263,7 @@ func (x *AuthoritySummary) String() string {
 func (*AuthoritySummary) ProtoMessage() {}
 
 func (x *AuthoritySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2276,7 @@ func (x *AuthoritySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthoritySummary.ProtoReflect.Descriptor instead.
 func (*AuthoritySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AuthoritySummary) GetSha256() string {
@@ -2214,7 +2322,7 @@ type RotateSessionKeyRequest struct {
 
 func (x *RotateSessionKeyRequest) Reset() {
 	*x = RotateSessionKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2334,7 @@ func (x *RotateSessionKeyRequest) String() string {
 func (*RotateSessionKeyRequest) ProtoMessage() {}
 
 func (x *RotateSessionKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2347,7 @@ func (x *RotateSessionKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSessionKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateSessionKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{37}
 }
 
 type RotateSessionKeyResponse struct {
@@ -2251,7 +2359,7 @@ type RotateSessionKeyResponse struct {
 
 func (x *RotateSessionKeyResponse) Reset() {
 	*x = RotateSessionKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2263,7 +2371,7 @@ func (x *RotateSessionKeyResponse) String() string {
 func (*RotateSessionKeyResponse) ProtoMessage() {}
 
 func (x *RotateSessionKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2276,7 +2384,7 @@ func (x *RotateSessionKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSessionKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateSessionKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RotateSessionKeyResponse) GetDelivery() *Delivery {
@@ -2294,7 +2402,7 @@ type RotateGossipKeyRequest struct {
 
 func (x *RotateGossipKeyRequest) Reset() {
 	*x = RotateGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2306,7 +2414,7 @@ func (x *RotateGossipKeyRequest) String() string {
 func (*RotateGossipKeyRequest) ProtoMessage() {}
 
 func (x *RotateGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2319,7 +2427,7 @@ func (x *RotateGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{39}
 }
 
 type RotateGossipKeyResponse struct {
@@ -2333,7 +2441,7 @@ type RotateGossipKeyResponse struct {
 
 func (x *RotateGossipKeyResponse) Reset() {
 	*x = RotateGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2453,7 @@ func (x *RotateGossipKeyResponse) String() string {
 func (*RotateGossipKeyResponse) ProtoMessage() {}
 
 func (x *RotateGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2466,7 @@ func (x *RotateGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RotateGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2383,7 +2491,7 @@ type CancelGossipKeyRequest struct {
 
 func (x *CancelGossipKeyRequest) Reset() {
 	*x = CancelGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2395,7 +2503,7 @@ func (x *CancelGossipKeyRequest) String() string {
 func (*CancelGossipKeyRequest) ProtoMessage() {}
 
 func (x *CancelGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2408,7 +2516,7 @@ func (x *CancelGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{41}
 }
 
 type CancelGossipKeyResponse struct {
@@ -2420,7 +2528,7 @@ type CancelGossipKeyResponse struct {
 
 func (x *CancelGossipKeyResponse) Reset() {
 	*x = CancelGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2540,7 @@ func (x *CancelGossipKeyResponse) String() string {
 func (*CancelGossipKeyResponse) ProtoMessage() {}
 
 func (x *CancelGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2553,7 @@ func (x *CancelGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CancelGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2463,7 +2571,7 @@ type GetGossipKeyRequest struct {
 
 func (x *GetGossipKeyRequest) Reset() {
 	*x = GetGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2583,7 @@ func (x *GetGossipKeyRequest) String() string {
 func (*GetGossipKeyRequest) ProtoMessage() {}
 
 func (x *GetGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2596,7 @@ func (x *GetGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{43}
 }
 
 type GetGossipKeyResponse struct {
@@ -2500,7 +2608,7 @@ type GetGossipKeyResponse struct {
 
 func (x *GetGossipKeyResponse) Reset() {
 	*x = GetGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2512,7 +2620,7 @@ func (x *GetGossipKeyResponse) String() string {
 func (*GetGossipKeyResponse) ProtoMessage() {}
 
 func (x *GetGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2525,7 +2633,7 @@ func (x *GetGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2559,7 +2667,7 @@ type GossipKeySummary struct {
 
 func (x *GossipKeySummary) Reset() {
 	*x = GossipKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2679,7 @@ func (x *GossipKeySummary) String() string {
 func (*GossipKeySummary) ProtoMessage() {}
 
 func (x *GossipKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2692,7 @@ func (x *GossipKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipKeySummary.ProtoReflect.Descriptor instead.
 func (*GossipKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GossipKeySummary) GetKey() string {
@@ -2651,7 +2759,7 @@ type RotateReleaseKeyRequest struct {
 
 func (x *RotateReleaseKeyRequest) Reset() {
 	*x = RotateReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2663,7 +2771,7 @@ func (x *RotateReleaseKeyRequest) String() string {
 func (*RotateReleaseKeyRequest) ProtoMessage() {}
 
 func (x *RotateReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2676,7 +2784,7 @@ func (x *RotateReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{46}
 }
 
 type RotateReleaseKeyResponse struct {
@@ -2690,7 +2798,7 @@ type RotateReleaseKeyResponse struct {
 
 func (x *RotateReleaseKeyResponse) Reset() {
 	*x = RotateReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2810,7 @@ func (x *RotateReleaseKeyResponse) String() string {
 func (*RotateReleaseKeyResponse) ProtoMessage() {}
 
 func (x *RotateReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2823,7 @@ func (x *RotateReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RotateReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2740,7 +2848,7 @@ type CancelReleaseKeyRequest struct {
 
 func (x *CancelReleaseKeyRequest) Reset() {
 	*x = CancelReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2752,7 +2860,7 @@ func (x *CancelReleaseKeyRequest) String() string {
 func (*CancelReleaseKeyRequest) ProtoMessage() {}
 
 func (x *CancelReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2765,7 +2873,7 @@ func (x *CancelReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{48}
 }
 
 type CancelReleaseKeyResponse struct {
@@ -2777,7 +2885,7 @@ type CancelReleaseKeyResponse struct {
 
 func (x *CancelReleaseKeyResponse) Reset() {
 	*x = CancelReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +2897,7 @@ func (x *CancelReleaseKeyResponse) String() string {
 func (*CancelReleaseKeyResponse) ProtoMessage() {}
 
 func (x *CancelReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +2910,7 @@ func (x *CancelReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CancelReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2820,7 +2928,7 @@ type GetReleaseKeyRequest struct {
 
 func (x *GetReleaseKeyRequest) Reset() {
 	*x = GetReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +2940,7 @@ func (x *GetReleaseKeyRequest) String() string {
 func (*GetReleaseKeyRequest) ProtoMessage() {}
 
 func (x *GetReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +2953,7 @@ func (x *GetReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{50}
 }
 
 type GetReleaseKeyResponse struct {
@@ -2857,7 +2965,7 @@ type GetReleaseKeyResponse struct {
 
 func (x *GetReleaseKeyResponse) Reset() {
 	*x = GetReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +2977,7 @@ func (x *GetReleaseKeyResponse) String() string {
 func (*GetReleaseKeyResponse) ProtoMessage() {}
 
 func (x *GetReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +2990,7 @@ func (x *GetReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2917,7 +3025,7 @@ type ReleaseKeySummary struct {
 
 func (x *ReleaseKeySummary) Reset() {
 	*x = ReleaseKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +3037,7 @@ func (x *ReleaseKeySummary) String() string {
 func (*ReleaseKeySummary) ProtoMessage() {}
 
 func (x *ReleaseKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3050,7 @@ func (x *ReleaseKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeySummary.ProtoReflect.Descriptor instead.
 func (*ReleaseKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReleaseKeySummary) GetKey() string {
@@ -3009,7 +3117,7 @@ type RotateSealKeyRequest struct {
 
 func (x *RotateSealKeyRequest) Reset() {
 	*x = RotateSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3129,7 @@ func (x *RotateSealKeyRequest) String() string {
 func (*RotateSealKeyRequest) ProtoMessage() {}
 
 func (x *RotateSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3142,7 @@ func (x *RotateSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{53}
 }
 
 type RotateSealKeyResponse struct {
@@ -3048,7 +3156,7 @@ type RotateSealKeyResponse struct {
 
 func (x *RotateSealKeyResponse) Reset() {
 	*x = RotateSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3168,7 @@ func (x *RotateSealKeyResponse) String() string {
 func (*RotateSealKeyResponse) ProtoMessage() {}
 
 func (x *RotateSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3181,7 @@ func (x *RotateSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RotateSealKeyResponse) GetKey() *SealKeySummary {
@@ -3098,7 +3206,7 @@ type CancelSealKeyRequest struct {
 
 func (x *CancelSealKeyRequest) Reset() {
 	*x = CancelSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3218,7 @@ func (x *CancelSealKeyRequest) String() string {
 func (*CancelSealKeyRequest) ProtoMessage() {}
 
 func (x *CancelSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3231,7 @@ func (x *CancelSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{55}
 }
 
 type CancelSealKeyResponse struct {
@@ -3135,7 +3243,7 @@ type CancelSealKeyResponse struct {
 
 func (x *CancelSealKeyResponse) Reset() {
 	*x = CancelSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3255,7 @@ func (x *CancelSealKeyResponse) String() string {
 func (*CancelSealKeyResponse) ProtoMessage() {}
 
 func (x *CancelSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3268,7 @@ func (x *CancelSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CancelSealKeyResponse) GetKey() *SealKeySummary {
@@ -3178,7 +3286,7 @@ type GetSealKeyRequest struct {
 
 func (x *GetSealKeyRequest) Reset() {
 	*x = GetSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3190,7 +3298,7 @@ func (x *GetSealKeyRequest) String() string {
 func (*GetSealKeyRequest) ProtoMessage() {}
 
 func (x *GetSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3203,7 +3311,7 @@ func (x *GetSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{57}
 }
 
 type GetSealKeyResponse struct {
@@ -3215,7 +3323,7 @@ type GetSealKeyResponse struct {
 
 func (x *GetSealKeyResponse) Reset() {
 	*x = GetSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3227,7 +3335,7 @@ func (x *GetSealKeyResponse) String() string {
 func (*GetSealKeyResponse) ProtoMessage() {}
 
 func (x *GetSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3240,7 +3348,7 @@ func (x *GetSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetSealKeyResponse) GetKey() *SealKeySummary {
@@ -3272,7 +3380,7 @@ type SealKeySummary struct {
 
 func (x *SealKeySummary) Reset() {
 	*x = SealKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3392,7 @@ func (x *SealKeySummary) String() string {
 func (*SealKeySummary) ProtoMessage() {}
 
 func (x *SealKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3405,7 @@ func (x *SealKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealKeySummary.ProtoReflect.Descriptor instead.
 func (*SealKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SealKeySummary) GetKey() string {
@@ -3352,7 +3460,7 @@ type MissingRole struct {
 
 func (x *MissingRole) Reset() {
 	*x = MissingRole{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3364,7 +3472,7 @@ func (x *MissingRole) String() string {
 func (*MissingRole) ProtoMessage() {}
 
 func (x *MissingRole) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3377,7 +3485,7 @@ func (x *MissingRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingRole.ProtoReflect.Descriptor instead.
 func (*MissingRole) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MissingRole) GetRole() string {
@@ -3391,7 +3499,10 @@ var File_pyserve_operator_v1_access_proto protoreflect.FileDescriptor
 
 const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\n" +
-	" pyserve/operator/v1/access.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\"pyserve/operator/v1/operator.proto\"\x0f\n" +
+	" pyserve/operator/v1/access.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\"pyserve/operator/v1/operator.proto\"\x11\n" +
+	"\x0fTakeOverRequest\",\n" +
+	"\x10TakeOverResponse\x12\x18\n" +
+	"\achanged\x18\x01 \x01(\bR\achanged\"\x0f\n" +
 	"\rBackupRequest\"$\n" +
 	"\x0eBackupResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"\xa3\x01\n" +
@@ -3402,12 +3513,13 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\vRestorePart\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\x12\x1a\n" +
-	"\bseal_key\x18\x8c\x01 \x01(\fR\asealKey\"\x15\n" +
-	"\x13RestoreConfirmation\"\x92\x01\n" +
+	"\bseal_key\x18\x8c\x01 \x01(\fR\asealKey\")\n" +
+	"\x13RestoreConfirmation\x12\x12\n" +
+	"\x04test\x18\x01 \x01(\bR\x04test\"\x92\x01\n" +
 	"\x0fRestoreResponse\x126\n" +
 	"\x04plan\x18\x01 \x01(\v2 .pyserve.operator.v1.RestorePlanH\x00R\x04plan\x12<\n" +
 	"\x06result\x18\x02 \x01(\v2\".pyserve.operator.v1.RestoreResultH\x00R\x06resultB\t\n" +
-	"\amessage\"\xe1\x02\n" +
+	"\amessage\"\xfc\x02\n" +
 	"\vRestorePlan\x124\n" +
 	"\acreated\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x16\n" +
@@ -3417,18 +3529,22 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\treturning\x18\x06 \x03(\tR\treturning\x12'\n" +
 	"\x0freturning_count\x18\a \x01(\rR\x0ereturningCount\x127\n" +
 	"\x05merge\x18\b \x01(\v2!.pyserve.operator.v1.RestoreMergeR\x05merge\x12\x1a\n" +
-	"\bwarnings\x18\t \x03(\tR\bwarnings\"\xd5\x01\n" +
+	"\bwarnings\x18\t \x03(\tR\bwarnings\x12\x19\n" +
+	"\bcan_test\x18\n" +
+	" \x01(\bR\acanTest\"\xd5\x01\n" +
 	"\fRestoreMerge\x12\x1a\n" +
 	"\bcontexts\x18\x01 \x01(\rR\bcontexts\x12 \n" +
 	"\vrevocations\x18\x02 \x01(\rR\vrevocations\x12\x16\n" +
 	"\x06tokens\x18\x03 \x01(\rR\x06tokens\x12#\n" +
 	"\raudit_entries\x18\x04 \x01(\rR\fauditEntries\x12#\n" +
 	"\rrevoked_nodes\x18\x05 \x03(\tR\frevokedNodes\x12%\n" +
-	"\x0erevoked_tokens\x18\x06 \x03(\tR\rrevokedTokens\"Y\n" +
+	"\x0erevoked_tokens\x18\x06 \x03(\tR\rrevokedTokens\"z\n" +
 	"\rRestoreResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\xc6\x01\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1f\n" +
+	"\vcopy_reason\x18\x04 \x01(\tR\n" +
+	"copyReason\"\xc6\x01\n" +
 	"\x12CreateTokenRequest\x122\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1e.pyserve.operator.v1.TokenKindR\x04kind\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x12\n" +
@@ -3594,7 +3710,7 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\tTokenKind\x12\x1a\n" +
 	"\x16TOKEN_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fTOKEN_KIND_JOIN\x10\x01\x12\x16\n" +
-	"\x12TOKEN_KIND_CONTROL\x10\x022\xb5\x12\n" +
+	"\x12TOKEN_KIND_CONTROL\x10\x022\x8e\x13\n" +
 	"\x06Access\x12`\n" +
 	"\vCreateToken\x12'.pyserve.operator.v1.CreateTokenRequest\x1a(.pyserve.operator.v1.CreateTokenResponse\x12]\n" +
 	"\n" +
@@ -3621,7 +3737,8 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\fGetAuthority\x12(.pyserve.operator.v1.GetAuthorityRequest\x1a).pyserve.operator.v1.GetAuthorityResponse\x12\\\n" +
 	"\tListAudit\x12%.pyserve.operator.v1.ListAuditRequest\x1a&.pyserve.operator.v1.ListAuditResponse0\x01\x12S\n" +
 	"\x06Backup\x12\".pyserve.operator.v1.BackupRequest\x1a#.pyserve.operator.v1.BackupResponse0\x01\x12X\n" +
-	"\aRestore\x12#.pyserve.operator.v1.RestoreRequest\x1a$.pyserve.operator.v1.RestoreResponse(\x010\x01BAZ?github.com/pyserve/pyserve/proto/pyserve/operator/v1;operatorv1b\x06proto3"
+	"\aRestore\x12#.pyserve.operator.v1.RestoreRequest\x1a$.pyserve.operator.v1.RestoreResponse(\x010\x01\x12W\n" +
+	"\bTakeOver\x12$.pyserve.operator.v1.TakeOverRequest\x1a%.pyserve.operator.v1.TakeOverResponseBAZ?github.com/pyserve/pyserve/proto/pyserve/operator/v1;operatorv1b\x06proto3"
 
 var (
 	file_pyserve_operator_v1_access_proto_rawDescOnce sync.Once
@@ -3636,160 +3753,164 @@ func file_pyserve_operator_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_pyserve_operator_v1_access_proto_goTypes = []any{
 	(TokenKind)(0),                   // 0: pyserve.operator.v1.TokenKind
-	(*BackupRequest)(nil),            // 1: pyserve.operator.v1.BackupRequest
-	(*BackupResponse)(nil),           // 2: pyserve.operator.v1.BackupResponse
-	(*RestoreRequest)(nil),           // 3: pyserve.operator.v1.RestoreRequest
-	(*RestorePart)(nil),              // 4: pyserve.operator.v1.RestorePart
-	(*RestoreConfirmation)(nil),      // 5: pyserve.operator.v1.RestoreConfirmation
-	(*RestoreResponse)(nil),          // 6: pyserve.operator.v1.RestoreResponse
-	(*RestorePlan)(nil),              // 7: pyserve.operator.v1.RestorePlan
-	(*RestoreMerge)(nil),             // 8: pyserve.operator.v1.RestoreMerge
-	(*RestoreResult)(nil),            // 9: pyserve.operator.v1.RestoreResult
-	(*CreateTokenRequest)(nil),       // 10: pyserve.operator.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),      // 11: pyserve.operator.v1.CreateTokenResponse
-	(*ListTokensRequest)(nil),        // 12: pyserve.operator.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),       // 13: pyserve.operator.v1.ListTokensResponse
-	(*TokenSummary)(nil),             // 14: pyserve.operator.v1.TokenSummary
-	(*RevokeTokenRequest)(nil),       // 15: pyserve.operator.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),      // 16: pyserve.operator.v1.RevokeTokenResponse
-	(*RevokeNodeRequest)(nil),        // 17: pyserve.operator.v1.RevokeNodeRequest
-	(*RevokeNodeResponse)(nil),       // 18: pyserve.operator.v1.RevokeNodeResponse
-	(*CreateContextRequest)(nil),     // 19: pyserve.operator.v1.CreateContextRequest
-	(*CreateContextResponse)(nil),    // 20: pyserve.operator.v1.CreateContextResponse
-	(*ListContextsRequest)(nil),      // 21: pyserve.operator.v1.ListContextsRequest
-	(*ListContextsResponse)(nil),     // 22: pyserve.operator.v1.ListContextsResponse
-	(*ContextSummary)(nil),           // 23: pyserve.operator.v1.ContextSummary
-	(*RevokeContextRequest)(nil),     // 24: pyserve.operator.v1.RevokeContextRequest
-	(*RevokeContextResponse)(nil),    // 25: pyserve.operator.v1.RevokeContextResponse
-	(*ListAuditRequest)(nil),         // 26: pyserve.operator.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),        // 27: pyserve.operator.v1.ListAuditResponse
-	(*AuditEntry)(nil),               // 28: pyserve.operator.v1.AuditEntry
-	(*RotateAuthorityRequest)(nil),   // 29: pyserve.operator.v1.RotateAuthorityRequest
-	(*RotateAuthorityResponse)(nil),  // 30: pyserve.operator.v1.RotateAuthorityResponse
-	(*FinishRotationRequest)(nil),    // 31: pyserve.operator.v1.FinishRotationRequest
-	(*FinishRotationResponse)(nil),   // 32: pyserve.operator.v1.FinishRotationResponse
-	(*GetAuthorityRequest)(nil),      // 33: pyserve.operator.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),     // 34: pyserve.operator.v1.GetAuthorityResponse
-	(*AuthoritySummary)(nil),         // 35: pyserve.operator.v1.AuthoritySummary
-	(*RotateSessionKeyRequest)(nil),  // 36: pyserve.operator.v1.RotateSessionKeyRequest
-	(*RotateSessionKeyResponse)(nil), // 37: pyserve.operator.v1.RotateSessionKeyResponse
-	(*RotateGossipKeyRequest)(nil),   // 38: pyserve.operator.v1.RotateGossipKeyRequest
-	(*RotateGossipKeyResponse)(nil),  // 39: pyserve.operator.v1.RotateGossipKeyResponse
-	(*CancelGossipKeyRequest)(nil),   // 40: pyserve.operator.v1.CancelGossipKeyRequest
-	(*CancelGossipKeyResponse)(nil),  // 41: pyserve.operator.v1.CancelGossipKeyResponse
-	(*GetGossipKeyRequest)(nil),      // 42: pyserve.operator.v1.GetGossipKeyRequest
-	(*GetGossipKeyResponse)(nil),     // 43: pyserve.operator.v1.GetGossipKeyResponse
-	(*GossipKeySummary)(nil),         // 44: pyserve.operator.v1.GossipKeySummary
-	(*RotateReleaseKeyRequest)(nil),  // 45: pyserve.operator.v1.RotateReleaseKeyRequest
-	(*RotateReleaseKeyResponse)(nil), // 46: pyserve.operator.v1.RotateReleaseKeyResponse
-	(*CancelReleaseKeyRequest)(nil),  // 47: pyserve.operator.v1.CancelReleaseKeyRequest
-	(*CancelReleaseKeyResponse)(nil), // 48: pyserve.operator.v1.CancelReleaseKeyResponse
-	(*GetReleaseKeyRequest)(nil),     // 49: pyserve.operator.v1.GetReleaseKeyRequest
-	(*GetReleaseKeyResponse)(nil),    // 50: pyserve.operator.v1.GetReleaseKeyResponse
-	(*ReleaseKeySummary)(nil),        // 51: pyserve.operator.v1.ReleaseKeySummary
-	(*RotateSealKeyRequest)(nil),     // 52: pyserve.operator.v1.RotateSealKeyRequest
-	(*RotateSealKeyResponse)(nil),    // 53: pyserve.operator.v1.RotateSealKeyResponse
-	(*CancelSealKeyRequest)(nil),     // 54: pyserve.operator.v1.CancelSealKeyRequest
-	(*CancelSealKeyResponse)(nil),    // 55: pyserve.operator.v1.CancelSealKeyResponse
-	(*GetSealKeyRequest)(nil),        // 56: pyserve.operator.v1.GetSealKeyRequest
-	(*GetSealKeyResponse)(nil),       // 57: pyserve.operator.v1.GetSealKeyResponse
-	(*SealKeySummary)(nil),           // 58: pyserve.operator.v1.SealKeySummary
-	(*MissingRole)(nil),              // 59: pyserve.operator.v1.MissingRole
-	(*timestamppb.Timestamp)(nil),    // 60: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),      // 61: google.protobuf.Duration
-	(*Delivery)(nil),                 // 62: pyserve.operator.v1.Delivery
+	(*TakeOverRequest)(nil),          // 1: pyserve.operator.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),         // 2: pyserve.operator.v1.TakeOverResponse
+	(*BackupRequest)(nil),            // 3: pyserve.operator.v1.BackupRequest
+	(*BackupResponse)(nil),           // 4: pyserve.operator.v1.BackupResponse
+	(*RestoreRequest)(nil),           // 5: pyserve.operator.v1.RestoreRequest
+	(*RestorePart)(nil),              // 6: pyserve.operator.v1.RestorePart
+	(*RestoreConfirmation)(nil),      // 7: pyserve.operator.v1.RestoreConfirmation
+	(*RestoreResponse)(nil),          // 8: pyserve.operator.v1.RestoreResponse
+	(*RestorePlan)(nil),              // 9: pyserve.operator.v1.RestorePlan
+	(*RestoreMerge)(nil),             // 10: pyserve.operator.v1.RestoreMerge
+	(*RestoreResult)(nil),            // 11: pyserve.operator.v1.RestoreResult
+	(*CreateTokenRequest)(nil),       // 12: pyserve.operator.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),      // 13: pyserve.operator.v1.CreateTokenResponse
+	(*ListTokensRequest)(nil),        // 14: pyserve.operator.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),       // 15: pyserve.operator.v1.ListTokensResponse
+	(*TokenSummary)(nil),             // 16: pyserve.operator.v1.TokenSummary
+	(*RevokeTokenRequest)(nil),       // 17: pyserve.operator.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),      // 18: pyserve.operator.v1.RevokeTokenResponse
+	(*RevokeNodeRequest)(nil),        // 19: pyserve.operator.v1.RevokeNodeRequest
+	(*RevokeNodeResponse)(nil),       // 20: pyserve.operator.v1.RevokeNodeResponse
+	(*CreateContextRequest)(nil),     // 21: pyserve.operator.v1.CreateContextRequest
+	(*CreateContextResponse)(nil),    // 22: pyserve.operator.v1.CreateContextResponse
+	(*ListContextsRequest)(nil),      // 23: pyserve.operator.v1.ListContextsRequest
+	(*ListContextsResponse)(nil),     // 24: pyserve.operator.v1.ListContextsResponse
+	(*ContextSummary)(nil),           // 25: pyserve.operator.v1.ContextSummary
+	(*RevokeContextRequest)(nil),     // 26: pyserve.operator.v1.RevokeContextRequest
+	(*RevokeContextResponse)(nil),    // 27: pyserve.operator.v1.RevokeContextResponse
+	(*ListAuditRequest)(nil),         // 28: pyserve.operator.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),        // 29: pyserve.operator.v1.ListAuditResponse
+	(*AuditEntry)(nil),               // 30: pyserve.operator.v1.AuditEntry
+	(*RotateAuthorityRequest)(nil),   // 31: pyserve.operator.v1.RotateAuthorityRequest
+	(*RotateAuthorityResponse)(nil),  // 32: pyserve.operator.v1.RotateAuthorityResponse
+	(*FinishRotationRequest)(nil),    // 33: pyserve.operator.v1.FinishRotationRequest
+	(*FinishRotationResponse)(nil),   // 34: pyserve.operator.v1.FinishRotationResponse
+	(*GetAuthorityRequest)(nil),      // 35: pyserve.operator.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),     // 36: pyserve.operator.v1.GetAuthorityResponse
+	(*AuthoritySummary)(nil),         // 37: pyserve.operator.v1.AuthoritySummary
+	(*RotateSessionKeyRequest)(nil),  // 38: pyserve.operator.v1.RotateSessionKeyRequest
+	(*RotateSessionKeyResponse)(nil), // 39: pyserve.operator.v1.RotateSessionKeyResponse
+	(*RotateGossipKeyRequest)(nil),   // 40: pyserve.operator.v1.RotateGossipKeyRequest
+	(*RotateGossipKeyResponse)(nil),  // 41: pyserve.operator.v1.RotateGossipKeyResponse
+	(*CancelGossipKeyRequest)(nil),   // 42: pyserve.operator.v1.CancelGossipKeyRequest
+	(*CancelGossipKeyResponse)(nil),  // 43: pyserve.operator.v1.CancelGossipKeyResponse
+	(*GetGossipKeyRequest)(nil),      // 44: pyserve.operator.v1.GetGossipKeyRequest
+	(*GetGossipKeyResponse)(nil),     // 45: pyserve.operator.v1.GetGossipKeyResponse
+	(*GossipKeySummary)(nil),         // 46: pyserve.operator.v1.GossipKeySummary
+	(*RotateReleaseKeyRequest)(nil),  // 47: pyserve.operator.v1.RotateReleaseKeyRequest
+	(*RotateReleaseKeyResponse)(nil), // 48: pyserve.operator.v1.RotateReleaseKeyResponse
+	(*CancelReleaseKeyRequest)(nil),  // 49: pyserve.operator.v1.CancelReleaseKeyRequest
+	(*CancelReleaseKeyResponse)(nil), // 50: pyserve.operator.v1.CancelReleaseKeyResponse
+	(*GetReleaseKeyRequest)(nil),     // 51: pyserve.operator.v1.GetReleaseKeyRequest
+	(*GetReleaseKeyResponse)(nil),    // 52: pyserve.operator.v1.GetReleaseKeyResponse
+	(*ReleaseKeySummary)(nil),        // 53: pyserve.operator.v1.ReleaseKeySummary
+	(*RotateSealKeyRequest)(nil),     // 54: pyserve.operator.v1.RotateSealKeyRequest
+	(*RotateSealKeyResponse)(nil),    // 55: pyserve.operator.v1.RotateSealKeyResponse
+	(*CancelSealKeyRequest)(nil),     // 56: pyserve.operator.v1.CancelSealKeyRequest
+	(*CancelSealKeyResponse)(nil),    // 57: pyserve.operator.v1.CancelSealKeyResponse
+	(*GetSealKeyRequest)(nil),        // 58: pyserve.operator.v1.GetSealKeyRequest
+	(*GetSealKeyResponse)(nil),       // 59: pyserve.operator.v1.GetSealKeyResponse
+	(*SealKeySummary)(nil),           // 60: pyserve.operator.v1.SealKeySummary
+	(*MissingRole)(nil),              // 61: pyserve.operator.v1.MissingRole
+	(*timestamppb.Timestamp)(nil),    // 62: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),      // 63: google.protobuf.Duration
+	(*Delivery)(nil),                 // 64: pyserve.operator.v1.Delivery
 }
 var file_pyserve_operator_v1_access_proto_depIdxs = []int32{
-	4,  // 0: pyserve.operator.v1.RestoreRequest.part:type_name -> pyserve.operator.v1.RestorePart
-	5,  // 1: pyserve.operator.v1.RestoreRequest.confirmation:type_name -> pyserve.operator.v1.RestoreConfirmation
-	7,  // 2: pyserve.operator.v1.RestoreResponse.plan:type_name -> pyserve.operator.v1.RestorePlan
-	9,  // 3: pyserve.operator.v1.RestoreResponse.result:type_name -> pyserve.operator.v1.RestoreResult
-	60, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
-	8,  // 5: pyserve.operator.v1.RestorePlan.merge:type_name -> pyserve.operator.v1.RestoreMerge
+	6,  // 0: pyserve.operator.v1.RestoreRequest.part:type_name -> pyserve.operator.v1.RestorePart
+	7,  // 1: pyserve.operator.v1.RestoreRequest.confirmation:type_name -> pyserve.operator.v1.RestoreConfirmation
+	9,  // 2: pyserve.operator.v1.RestoreResponse.plan:type_name -> pyserve.operator.v1.RestorePlan
+	11, // 3: pyserve.operator.v1.RestoreResponse.result:type_name -> pyserve.operator.v1.RestoreResult
+	62, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
+	10, // 5: pyserve.operator.v1.RestorePlan.merge:type_name -> pyserve.operator.v1.RestoreMerge
 	0,  // 6: pyserve.operator.v1.CreateTokenRequest.kind:type_name -> pyserve.operator.v1.TokenKind
-	61, // 7: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	14, // 8: pyserve.operator.v1.CreateTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
-	14, // 9: pyserve.operator.v1.ListTokensResponse.tokens:type_name -> pyserve.operator.v1.TokenSummary
+	63, // 7: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	16, // 8: pyserve.operator.v1.CreateTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
+	16, // 9: pyserve.operator.v1.ListTokensResponse.tokens:type_name -> pyserve.operator.v1.TokenSummary
 	0,  // 10: pyserve.operator.v1.TokenSummary.kind:type_name -> pyserve.operator.v1.TokenKind
-	60, // 11: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
-	60, // 12: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
-	14, // 13: pyserve.operator.v1.RevokeTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
-	61, // 14: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
-	60, // 15: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
-	23, // 16: pyserve.operator.v1.ListContextsResponse.contexts:type_name -> pyserve.operator.v1.ContextSummary
-	60, // 17: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
-	60, // 18: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
-	23, // 19: pyserve.operator.v1.RevokeContextResponse.revoked:type_name -> pyserve.operator.v1.ContextSummary
-	28, // 20: pyserve.operator.v1.ListAuditResponse.entries:type_name -> pyserve.operator.v1.AuditEntry
-	60, // 21: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	35, // 22: pyserve.operator.v1.RotateAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	35, // 23: pyserve.operator.v1.FinishRotationResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	35, // 24: pyserve.operator.v1.GetAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	60, // 25: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
-	62, // 26: pyserve.operator.v1.RotateSessionKeyResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	44, // 27: pyserve.operator.v1.RotateGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	44, // 28: pyserve.operator.v1.CancelGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	44, // 29: pyserve.operator.v1.GetGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	60, // 30: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
-	51, // 31: pyserve.operator.v1.RotateReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	51, // 32: pyserve.operator.v1.CancelReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	51, // 33: pyserve.operator.v1.GetReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	60, // 34: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
-	58, // 35: pyserve.operator.v1.RotateSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	58, // 36: pyserve.operator.v1.CancelSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	58, // 37: pyserve.operator.v1.GetSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	60, // 38: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
-	10, // 39: pyserve.operator.v1.Access.CreateToken:input_type -> pyserve.operator.v1.CreateTokenRequest
-	12, // 40: pyserve.operator.v1.Access.ListTokens:input_type -> pyserve.operator.v1.ListTokensRequest
-	15, // 41: pyserve.operator.v1.Access.RevokeToken:input_type -> pyserve.operator.v1.RevokeTokenRequest
-	17, // 42: pyserve.operator.v1.Access.RevokeNode:input_type -> pyserve.operator.v1.RevokeNodeRequest
-	19, // 43: pyserve.operator.v1.Access.CreateContext:input_type -> pyserve.operator.v1.CreateContextRequest
-	21, // 44: pyserve.operator.v1.Access.ListContexts:input_type -> pyserve.operator.v1.ListContextsRequest
-	24, // 45: pyserve.operator.v1.Access.RevokeContext:input_type -> pyserve.operator.v1.RevokeContextRequest
-	29, // 46: pyserve.operator.v1.Access.RotateAuthority:input_type -> pyserve.operator.v1.RotateAuthorityRequest
-	31, // 47: pyserve.operator.v1.Access.FinishRotation:input_type -> pyserve.operator.v1.FinishRotationRequest
-	38, // 48: pyserve.operator.v1.Access.RotateGossipKey:input_type -> pyserve.operator.v1.RotateGossipKeyRequest
-	40, // 49: pyserve.operator.v1.Access.CancelGossipKey:input_type -> pyserve.operator.v1.CancelGossipKeyRequest
-	42, // 50: pyserve.operator.v1.Access.GetGossipKey:input_type -> pyserve.operator.v1.GetGossipKeyRequest
-	52, // 51: pyserve.operator.v1.Access.RotateSealKey:input_type -> pyserve.operator.v1.RotateSealKeyRequest
-	54, // 52: pyserve.operator.v1.Access.CancelSealKey:input_type -> pyserve.operator.v1.CancelSealKeyRequest
-	56, // 53: pyserve.operator.v1.Access.GetSealKey:input_type -> pyserve.operator.v1.GetSealKeyRequest
-	45, // 54: pyserve.operator.v1.Access.RotateReleaseKey:input_type -> pyserve.operator.v1.RotateReleaseKeyRequest
-	47, // 55: pyserve.operator.v1.Access.CancelReleaseKey:input_type -> pyserve.operator.v1.CancelReleaseKeyRequest
-	49, // 56: pyserve.operator.v1.Access.GetReleaseKey:input_type -> pyserve.operator.v1.GetReleaseKeyRequest
-	36, // 57: pyserve.operator.v1.Access.RotateSessionKey:input_type -> pyserve.operator.v1.RotateSessionKeyRequest
-	33, // 58: pyserve.operator.v1.Access.GetAuthority:input_type -> pyserve.operator.v1.GetAuthorityRequest
-	26, // 59: pyserve.operator.v1.Access.ListAudit:input_type -> pyserve.operator.v1.ListAuditRequest
-	1,  // 60: pyserve.operator.v1.Access.Backup:input_type -> pyserve.operator.v1.BackupRequest
-	3,  // 61: pyserve.operator.v1.Access.Restore:input_type -> pyserve.operator.v1.RestoreRequest
-	11, // 62: pyserve.operator.v1.Access.CreateToken:output_type -> pyserve.operator.v1.CreateTokenResponse
-	13, // 63: pyserve.operator.v1.Access.ListTokens:output_type -> pyserve.operator.v1.ListTokensResponse
-	16, // 64: pyserve.operator.v1.Access.RevokeToken:output_type -> pyserve.operator.v1.RevokeTokenResponse
-	18, // 65: pyserve.operator.v1.Access.RevokeNode:output_type -> pyserve.operator.v1.RevokeNodeResponse
-	20, // 66: pyserve.operator.v1.Access.CreateContext:output_type -> pyserve.operator.v1.CreateContextResponse
-	22, // 67: pyserve.operator.v1.Access.ListContexts:output_type -> pyserve.operator.v1.ListContextsResponse
-	25, // 68: pyserve.operator.v1.Access.RevokeContext:output_type -> pyserve.operator.v1.RevokeContextResponse
-	30, // 69: pyserve.operator.v1.Access.RotateAuthority:output_type -> pyserve.operator.v1.RotateAuthorityResponse
-	32, // 70: pyserve.operator.v1.Access.FinishRotation:output_type -> pyserve.operator.v1.FinishRotationResponse
-	39, // 71: pyserve.operator.v1.Access.RotateGossipKey:output_type -> pyserve.operator.v1.RotateGossipKeyResponse
-	41, // 72: pyserve.operator.v1.Access.CancelGossipKey:output_type -> pyserve.operator.v1.CancelGossipKeyResponse
-	43, // 73: pyserve.operator.v1.Access.GetGossipKey:output_type -> pyserve.operator.v1.GetGossipKeyResponse
-	53, // 74: pyserve.operator.v1.Access.RotateSealKey:output_type -> pyserve.operator.v1.RotateSealKeyResponse
-	55, // 75: pyserve.operator.v1.Access.CancelSealKey:output_type -> pyserve.operator.v1.CancelSealKeyResponse
-	57, // 76: pyserve.operator.v1.Access.GetSealKey:output_type -> pyserve.operator.v1.GetSealKeyResponse
-	46, // 77: pyserve.operator.v1.Access.RotateReleaseKey:output_type -> pyserve.operator.v1.RotateReleaseKeyResponse
-	48, // 78: pyserve.operator.v1.Access.CancelReleaseKey:output_type -> pyserve.operator.v1.CancelReleaseKeyResponse
-	50, // 79: pyserve.operator.v1.Access.GetReleaseKey:output_type -> pyserve.operator.v1.GetReleaseKeyResponse
-	37, // 80: pyserve.operator.v1.Access.RotateSessionKey:output_type -> pyserve.operator.v1.RotateSessionKeyResponse
-	34, // 81: pyserve.operator.v1.Access.GetAuthority:output_type -> pyserve.operator.v1.GetAuthorityResponse
-	27, // 82: pyserve.operator.v1.Access.ListAudit:output_type -> pyserve.operator.v1.ListAuditResponse
-	2,  // 83: pyserve.operator.v1.Access.Backup:output_type -> pyserve.operator.v1.BackupResponse
-	6,  // 84: pyserve.operator.v1.Access.Restore:output_type -> pyserve.operator.v1.RestoreResponse
-	62, // [62:85] is the sub-list for method output_type
-	39, // [39:62] is the sub-list for method input_type
+	62, // 11: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
+	62, // 12: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
+	16, // 13: pyserve.operator.v1.RevokeTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
+	63, // 14: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
+	62, // 15: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
+	25, // 16: pyserve.operator.v1.ListContextsResponse.contexts:type_name -> pyserve.operator.v1.ContextSummary
+	62, // 17: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
+	62, // 18: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
+	25, // 19: pyserve.operator.v1.RevokeContextResponse.revoked:type_name -> pyserve.operator.v1.ContextSummary
+	30, // 20: pyserve.operator.v1.ListAuditResponse.entries:type_name -> pyserve.operator.v1.AuditEntry
+	62, // 21: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	37, // 22: pyserve.operator.v1.RotateAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
+	37, // 23: pyserve.operator.v1.FinishRotationResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
+	37, // 24: pyserve.operator.v1.GetAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
+	62, // 25: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
+	64, // 26: pyserve.operator.v1.RotateSessionKeyResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	46, // 27: pyserve.operator.v1.RotateGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	46, // 28: pyserve.operator.v1.CancelGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	46, // 29: pyserve.operator.v1.GetGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	62, // 30: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
+	53, // 31: pyserve.operator.v1.RotateReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	53, // 32: pyserve.operator.v1.CancelReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	53, // 33: pyserve.operator.v1.GetReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	62, // 34: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
+	60, // 35: pyserve.operator.v1.RotateSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	60, // 36: pyserve.operator.v1.CancelSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	60, // 37: pyserve.operator.v1.GetSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	62, // 38: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
+	12, // 39: pyserve.operator.v1.Access.CreateToken:input_type -> pyserve.operator.v1.CreateTokenRequest
+	14, // 40: pyserve.operator.v1.Access.ListTokens:input_type -> pyserve.operator.v1.ListTokensRequest
+	17, // 41: pyserve.operator.v1.Access.RevokeToken:input_type -> pyserve.operator.v1.RevokeTokenRequest
+	19, // 42: pyserve.operator.v1.Access.RevokeNode:input_type -> pyserve.operator.v1.RevokeNodeRequest
+	21, // 43: pyserve.operator.v1.Access.CreateContext:input_type -> pyserve.operator.v1.CreateContextRequest
+	23, // 44: pyserve.operator.v1.Access.ListContexts:input_type -> pyserve.operator.v1.ListContextsRequest
+	26, // 45: pyserve.operator.v1.Access.RevokeContext:input_type -> pyserve.operator.v1.RevokeContextRequest
+	31, // 46: pyserve.operator.v1.Access.RotateAuthority:input_type -> pyserve.operator.v1.RotateAuthorityRequest
+	33, // 47: pyserve.operator.v1.Access.FinishRotation:input_type -> pyserve.operator.v1.FinishRotationRequest
+	40, // 48: pyserve.operator.v1.Access.RotateGossipKey:input_type -> pyserve.operator.v1.RotateGossipKeyRequest
+	42, // 49: pyserve.operator.v1.Access.CancelGossipKey:input_type -> pyserve.operator.v1.CancelGossipKeyRequest
+	44, // 50: pyserve.operator.v1.Access.GetGossipKey:input_type -> pyserve.operator.v1.GetGossipKeyRequest
+	54, // 51: pyserve.operator.v1.Access.RotateSealKey:input_type -> pyserve.operator.v1.RotateSealKeyRequest
+	56, // 52: pyserve.operator.v1.Access.CancelSealKey:input_type -> pyserve.operator.v1.CancelSealKeyRequest
+	58, // 53: pyserve.operator.v1.Access.GetSealKey:input_type -> pyserve.operator.v1.GetSealKeyRequest
+	47, // 54: pyserve.operator.v1.Access.RotateReleaseKey:input_type -> pyserve.operator.v1.RotateReleaseKeyRequest
+	49, // 55: pyserve.operator.v1.Access.CancelReleaseKey:input_type -> pyserve.operator.v1.CancelReleaseKeyRequest
+	51, // 56: pyserve.operator.v1.Access.GetReleaseKey:input_type -> pyserve.operator.v1.GetReleaseKeyRequest
+	38, // 57: pyserve.operator.v1.Access.RotateSessionKey:input_type -> pyserve.operator.v1.RotateSessionKeyRequest
+	35, // 58: pyserve.operator.v1.Access.GetAuthority:input_type -> pyserve.operator.v1.GetAuthorityRequest
+	28, // 59: pyserve.operator.v1.Access.ListAudit:input_type -> pyserve.operator.v1.ListAuditRequest
+	3,  // 60: pyserve.operator.v1.Access.Backup:input_type -> pyserve.operator.v1.BackupRequest
+	5,  // 61: pyserve.operator.v1.Access.Restore:input_type -> pyserve.operator.v1.RestoreRequest
+	1,  // 62: pyserve.operator.v1.Access.TakeOver:input_type -> pyserve.operator.v1.TakeOverRequest
+	13, // 63: pyserve.operator.v1.Access.CreateToken:output_type -> pyserve.operator.v1.CreateTokenResponse
+	15, // 64: pyserve.operator.v1.Access.ListTokens:output_type -> pyserve.operator.v1.ListTokensResponse
+	18, // 65: pyserve.operator.v1.Access.RevokeToken:output_type -> pyserve.operator.v1.RevokeTokenResponse
+	20, // 66: pyserve.operator.v1.Access.RevokeNode:output_type -> pyserve.operator.v1.RevokeNodeResponse
+	22, // 67: pyserve.operator.v1.Access.CreateContext:output_type -> pyserve.operator.v1.CreateContextResponse
+	24, // 68: pyserve.operator.v1.Access.ListContexts:output_type -> pyserve.operator.v1.ListContextsResponse
+	27, // 69: pyserve.operator.v1.Access.RevokeContext:output_type -> pyserve.operator.v1.RevokeContextResponse
+	32, // 70: pyserve.operator.v1.Access.RotateAuthority:output_type -> pyserve.operator.v1.RotateAuthorityResponse
+	34, // 71: pyserve.operator.v1.Access.FinishRotation:output_type -> pyserve.operator.v1.FinishRotationResponse
+	41, // 72: pyserve.operator.v1.Access.RotateGossipKey:output_type -> pyserve.operator.v1.RotateGossipKeyResponse
+	43, // 73: pyserve.operator.v1.Access.CancelGossipKey:output_type -> pyserve.operator.v1.CancelGossipKeyResponse
+	45, // 74: pyserve.operator.v1.Access.GetGossipKey:output_type -> pyserve.operator.v1.GetGossipKeyResponse
+	55, // 75: pyserve.operator.v1.Access.RotateSealKey:output_type -> pyserve.operator.v1.RotateSealKeyResponse
+	57, // 76: pyserve.operator.v1.Access.CancelSealKey:output_type -> pyserve.operator.v1.CancelSealKeyResponse
+	59, // 77: pyserve.operator.v1.Access.GetSealKey:output_type -> pyserve.operator.v1.GetSealKeyResponse
+	48, // 78: pyserve.operator.v1.Access.RotateReleaseKey:output_type -> pyserve.operator.v1.RotateReleaseKeyResponse
+	50, // 79: pyserve.operator.v1.Access.CancelReleaseKey:output_type -> pyserve.operator.v1.CancelReleaseKeyResponse
+	52, // 80: pyserve.operator.v1.Access.GetReleaseKey:output_type -> pyserve.operator.v1.GetReleaseKeyResponse
+	39, // 81: pyserve.operator.v1.Access.RotateSessionKey:output_type -> pyserve.operator.v1.RotateSessionKeyResponse
+	36, // 82: pyserve.operator.v1.Access.GetAuthority:output_type -> pyserve.operator.v1.GetAuthorityResponse
+	29, // 83: pyserve.operator.v1.Access.ListAudit:output_type -> pyserve.operator.v1.ListAuditResponse
+	4,  // 84: pyserve.operator.v1.Access.Backup:output_type -> pyserve.operator.v1.BackupResponse
+	8,  // 85: pyserve.operator.v1.Access.Restore:output_type -> pyserve.operator.v1.RestoreResponse
+	2,  // 86: pyserve.operator.v1.Access.TakeOver:output_type -> pyserve.operator.v1.TakeOverResponse
+	63, // [63:87] is the sub-list for method output_type
+	39, // [39:63] is the sub-list for method input_type
 	39, // [39:39] is the sub-list for extension type_name
 	39, // [39:39] is the sub-list for extension extendee
 	0,  // [0:39] is the sub-list for field type_name
@@ -3801,11 +3922,11 @@ func file_pyserve_operator_v1_access_proto_init() {
 		return
 	}
 	file_pyserve_operator_v1_operator_proto_init()
-	file_pyserve_operator_v1_access_proto_msgTypes[2].OneofWrappers = []any{
+	file_pyserve_operator_v1_access_proto_msgTypes[4].OneofWrappers = []any{
 		(*RestoreRequest_Part)(nil),
 		(*RestoreRequest_Confirmation)(nil),
 	}
-	file_pyserve_operator_v1_access_proto_msgTypes[5].OneofWrappers = []any{
+	file_pyserve_operator_v1_access_proto_msgTypes[7].OneofWrappers = []any{
 		(*RestoreResponse_Plan)(nil),
 		(*RestoreResponse_Result)(nil),
 	}
@@ -3815,7 +3936,7 @@ func file_pyserve_operator_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_access_proto_rawDesc), len(file_pyserve_operator_v1_access_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   59,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

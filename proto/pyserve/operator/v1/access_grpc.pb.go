@@ -42,6 +42,7 @@ const (
 	Access_ListAudit_FullMethodName        = "/pyserve.operator.v1.Access/ListAudit"
 	Access_Backup_FullMethodName           = "/pyserve.operator.v1.Access/Backup"
 	Access_Restore_FullMethodName          = "/pyserve.operator.v1.Access/Restore"
+	Access_TakeOver_FullMethodName         = "/pyserve.operator.v1.Access/TakeOver"
 )
 
 // AccessClient is the client API for Access service.
@@ -102,6 +103,9 @@ type AccessClient interface {
 	// sends the result. It returns INVALID_ARGUMENT, without changing anything, if the backup is incomplete or
 	// from another cluster.
 	Restore(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RestoreRequest, RestoreResponse], error)
+	// TakeOver lets a restored cluster manage DNS, certificates and the original nodes, although the
+	// original cluster seemed to be running.
+	TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error)
 }
 
 type accessClient struct {
@@ -363,6 +367,16 @@ func (c *accessClient) Restore(ctx context.Context, opts ...grpc.CallOption) (gr
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Access_RestoreClient = grpc.BidiStreamingClient[RestoreRequest, RestoreResponse]
 
+func (c *accessClient) TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TakeOverResponse)
+	err := c.cc.Invoke(ctx, Access_TakeOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AccessServer is the server API for Access service.
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
@@ -421,6 +435,9 @@ type AccessServer interface {
 	// sends the result. It returns INVALID_ARGUMENT, without changing anything, if the backup is incomplete or
 	// from another cluster.
 	Restore(grpc.BidiStreamingServer[RestoreRequest, RestoreResponse]) error
+	// TakeOver lets a restored cluster manage DNS, certificates and the original nodes, although the
+	// original cluster seemed to be running.
+	TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error)
 	mustEmbedUnimplementedAccessServer()
 }
 
@@ -499,6 +516,9 @@ func (UnimplementedAccessServer) Backup(*BackupRequest, grpc.ServerStreamingServ
 }
 func (UnimplementedAccessServer) Restore(grpc.BidiStreamingServer[RestoreRequest, RestoreResponse]) error {
 	return status.Error(codes.Unimplemented, "method Restore not implemented")
+}
+func (UnimplementedAccessServer) TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method TakeOver not implemented")
 }
 func (UnimplementedAccessServer) mustEmbedUnimplementedAccessServer() {}
 func (UnimplementedAccessServer) testEmbeddedByValue()                {}
@@ -910,6 +930,24 @@ func _Access_Restore_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Access_RestoreServer = grpc.BidiStreamingServer[RestoreRequest, RestoreResponse]
 
+func _Access_TakeOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TakeOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).TakeOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_TakeOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).TakeOver(ctx, req.(*TakeOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Access_ServiceDesc is the grpc.ServiceDesc for Access service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -996,6 +1034,10 @@ var Access_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetAuthority",
 			Handler:    _Access_GetAuthority_Handler,
+		},
+		{
+			MethodName: "TakeOver",
+			Handler:    _Access_TakeOver_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -3542,6 +3542,9 @@ type ControlSummary struct {
 	Gossip string `protobuf:"bytes,7,opt,name=gossip,proto3" json:"gossip,omitempty"`
 	// Whether it is a Raft voter. A new control node must catch up first.
 	Voter bool `protobuf:"varint,8,opt,name=voter,proto3" json:"voter,omitempty"`
+	// Why a running control node cannot store changes, such as a full disk or a blocked Raft port. Only
+	// the leader sets it.
+	Fault string `protobuf:"bytes,9,opt,name=fault,proto3" json:"fault,omitempty"`
 	// The highest store command version that it supports.
 	CommandVersion uint32 `protobuf:"varint,50,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -3632,6 +3635,13 @@ func (x *ControlSummary) GetVoter() bool {
 		return x.Voter
 	}
 	return false
+}
+
+func (x *ControlSummary) GetFault() string {
+	if x != nil {
+		return x.Fault
+	}
+	return ""
 }
 
 func (x *ControlSummary) GetCommandVersion() uint32 {
@@ -6455,7 +6465,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x13ListControlsRequest\x12\x14\n" +
 	"\x05local\x18\x01 \x01(\bR\x05local\"W\n" +
 	"\x14ListControlsResponse\x12?\n" +
-	"\bcontrols\x18\x01 \x03(\v2#.pyserve.operator.v1.ControlSummaryR\bcontrols\"\xf3\x01\n" +
+	"\bcontrols\x18\x01 \x03(\v2#.pyserve.operator.v1.ControlSummaryR\bcontrols\"\x89\x02\n" +
 	"\x0eControlSummary\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -6464,7 +6474,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\treachable\x18\x05 \x01(\bR\treachable\x12\x10\n" +
 	"\x03lag\x18\x06 \x01(\x04R\x03lag\x12\x16\n" +
 	"\x06gossip\x18\a \x01(\tR\x06gossip\x12\x14\n" +
-	"\x05voter\x18\b \x01(\bR\x05voter\x12'\n" +
+	"\x05voter\x18\b \x01(\bR\x05voter\x12\x14\n" +
+	"\x05fault\x18\t \x01(\tR\x05fault\x12'\n" +
 	"\x0fcommand_version\x182 \x01(\rR\x0ecommandVersion\"*\n" +
 	"\x14RemoveControlRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"]\n" +

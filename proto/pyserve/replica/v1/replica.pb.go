@@ -198,7 +198,9 @@ type Attendance struct {
 	// SHA-256 of the concatenated keys in the follower's seal.key.
 	SealKeys []byte `protobuf:"bytes,140,opt,name=seal_keys,json=sealKeys,proto3" json:"seal_keys,omitempty"`
 	// Unset from older followers.
-	Sites         *v1.SiteReport `protobuf:"bytes,480,opt,name=sites,proto3" json:"sites,omitempty"`
+	Sites *v1.SiteReport `protobuf:"bytes,480,opt,name=sites,proto3" json:"sites,omitempty"`
+	// Why the follower cannot write to its disk. Empty if it can, and from older followers.
+	DiskError     string `protobuf:"bytes,660,opt,name=disk_error,json=diskError,proto3" json:"disk_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +296,13 @@ func (x *Attendance) GetSites() *v1.SiteReport {
 		return x.Sites
 	}
 	return nil
+}
+
+func (x *Attendance) GetDiskError() string {
+	if x != nil {
+		return x.DiskError
+	}
+	return ""
 }
 
 // CopiedIdentity is a node identity in use by a second process.
@@ -1283,7 +1292,7 @@ const file_pyserve_replica_v1_replica_proto_rawDesc = "" +
 	"attendance\x124\n" +
 	"\x04node\x18\x02 \x01(\v2\x1e.pyserve.replica.v1.NodeReportH\x00R\x04node\x12:\n" +
 	"\banswered\x18\x03 \x01(\v2\x1c.pyserve.replica.v1.AnsweredH\x00R\bansweredB\t\n" +
-	"\amessage\"\xe6\x02\n" +
+	"\amessage\"\x86\x03\n" +
 	"\n" +
 	"Attendance\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12#\n" +
@@ -1295,7 +1304,9 @@ const file_pyserve_replica_v1_replica_proto_rawDesc = "" +
 	"\x06copied\x18\x82\x01 \x03(\v2\".pyserve.replica.v1.CopiedIdentityR\x06copied\x12!\n" +
 	"\frelease_keys\x18< \x01(\fR\vreleaseKeys\x12\x1c\n" +
 	"\tseal_keys\x18\x8c\x01 \x01(\fR\bsealKeys\x122\n" +
-	"\x05sites\x18\xe0\x03 \x01(\v2\x1b.pyserve.site.v1.SiteReportR\x05sites\">\n" +
+	"\x05sites\x18\xe0\x03 \x01(\v2\x1b.pyserve.site.v1.SiteReportR\x05sites\x12\x1e\n" +
+	"\n" +
+	"disk_error\x18\x94\x05 \x01(\tR\tdiskError\">\n" +
 	"\x0eCopiedIdentity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xfd\x05\n" +

@@ -3393,6 +3393,70 @@ func (x *AddressSet) GetAddresses() []string {
 	return nil
 }
 
+// Standby is the entry "restore/standby". It exists while a restored cluster leaves the original alone.
+type Standby struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The API addresses of the original control nodes.
+	Controls []string `protobuf:"bytes,1,rep,name=controls,proto3" json:"controls,omitempty"`
+	// When the backup was made. Nodes that enrolled earlier belong to the original.
+	BackupCreated *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=backup_created,json=backupCreated,proto3" json:"backup_created,omitempty"`
+	// Why this cluster is known to be a copy. While it is empty, only DNS and certificates wait.
+	CopyReason    string `protobuf:"bytes,3,opt,name=copy_reason,json=copyReason,proto3" json:"copy_reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Standby) Reset() {
+	*x = Standby{}
+	mi := &file_pyserve_store_v1_store_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Standby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Standby) ProtoMessage() {}
+
+func (x *Standby) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_store_v1_store_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Standby.ProtoReflect.Descriptor instead.
+func (*Standby) Descriptor() ([]byte, []int) {
+	return file_pyserve_store_v1_store_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *Standby) GetControls() []string {
+	if x != nil {
+		return x.Controls
+	}
+	return nil
+}
+
+func (x *Standby) GetBackupCreated() *timestamppb.Timestamp {
+	if x != nil {
+		return x.BackupCreated
+	}
+	return nil
+}
+
+func (x *Standby) GetCopyReason() string {
+	if x != nil {
+		return x.CopyReason
+	}
+	return ""
+}
+
 var File_pyserve_store_v1_store_proto protoreflect.FileDescriptor
 
 const file_pyserve_store_v1_store_proto_rawDesc = "" +
@@ -3632,7 +3696,12 @@ const file_pyserve_store_v1_store_proto_rawDesc = "" +
 	"\x04sets\x18\x01 \x03(\v2\x1c.pyserve.store.v1.AddressSetR\x04sets\"*\n" +
 	"\n" +
 	"AddressSet\x12\x1c\n" +
-	"\taddresses\x18\x01 \x03(\tR\taddresses*[\n" +
+	"\taddresses\x18\x01 \x03(\tR\taddresses\"\x89\x01\n" +
+	"\aStandby\x12\x1a\n" +
+	"\bcontrols\x18\x01 \x03(\tR\bcontrols\x12A\n" +
+	"\x0ebackup_created\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rbackupCreated\x12\x1f\n" +
+	"\vcopy_reason\x18\x03 \x01(\tR\n" +
+	"copyReason*[\n" +
 	"\vGossipStage\x12\x1c\n" +
 	"\x18GOSSIP_STAGE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14GOSSIP_STAGE_INSTALL\x10\x01\x12\x14\n" +
@@ -3651,7 +3720,7 @@ func file_pyserve_store_v1_store_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_store_v1_store_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pyserve_store_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_pyserve_store_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_pyserve_store_v1_store_proto_goTypes = []any{
 	(GossipStage)(0),              // 0: pyserve.store.v1.GossipStage
 	(*Command)(nil),               // 1: pyserve.store.v1.Command
@@ -3696,9 +3765,10 @@ var file_pyserve_store_v1_store_proto_goTypes = []any{
 	(*SnapshotEnd)(nil),           // 40: pyserve.store.v1.SnapshotEnd
 	(*PublishedAddresses)(nil),    // 41: pyserve.store.v1.PublishedAddresses
 	(*AddressSet)(nil),            // 42: pyserve.store.v1.AddressSet
-	(*v1.ResourceKey)(nil),        // 43: pyserve.fleet.v1.ResourceKey
-	(*v1.Release)(nil),            // 44: pyserve.fleet.v1.Release
-	(*timestamppb.Timestamp)(nil), // 45: google.protobuf.Timestamp
+	(*Standby)(nil),               // 43: pyserve.store.v1.Standby
+	(*v1.ResourceKey)(nil),        // 44: pyserve.fleet.v1.ResourceKey
+	(*v1.Release)(nil),            // 45: pyserve.fleet.v1.Release
+	(*timestamppb.Timestamp)(nil), // 46: google.protobuf.Timestamp
 }
 var file_pyserve_store_v1_store_proto_depIdxs = []int32{
 	2,  // 0: pyserve.store.v1.Command.commit_revision:type_name -> pyserve.store.v1.CommitRevision
@@ -3721,37 +3791,37 @@ var file_pyserve_store_v1_store_proto_depIdxs = []int32{
 	22, // 17: pyserve.store.v1.Command.put_entry:type_name -> pyserve.store.v1.PutEntry
 	26, // 18: pyserve.store.v1.Command.audit:type_name -> pyserve.store.v1.AuditEntry
 	28, // 19: pyserve.store.v1.CommitRevision.revision:type_name -> pyserve.store.v1.Revision
-	43, // 20: pyserve.store.v1.CommitRevision.removed:type_name -> pyserve.fleet.v1.ResourceKey
+	44, // 20: pyserve.store.v1.CommitRevision.removed:type_name -> pyserve.fleet.v1.ResourceKey
 	29, // 21: pyserve.store.v1.CommitRevision.upserted:type_name -> pyserve.store.v1.ResourceReference
 	28, // 22: pyserve.store.v1.CommitUpload.revision:type_name -> pyserve.store.v1.Revision
 	30, // 23: pyserve.store.v1.PutNode.node:type_name -> pyserve.store.v1.Node
 	31, // 24: pyserve.store.v1.PutToken.token:type_name -> pyserve.store.v1.Token
 	32, // 25: pyserve.store.v1.PutServer.server:type_name -> pyserve.store.v1.Server
-	44, // 26: pyserve.store.v1.RaiseEpoch.release:type_name -> pyserve.fleet.v1.Release
-	45, // 27: pyserve.store.v1.UseToken.at:type_name -> google.protobuf.Timestamp
+	45, // 26: pyserve.store.v1.RaiseEpoch.release:type_name -> pyserve.fleet.v1.Release
+	46, // 27: pyserve.store.v1.UseToken.at:type_name -> google.protobuf.Timestamp
 	16, // 28: pyserve.store.v1.PutContext.context:type_name -> pyserve.store.v1.Context
-	45, // 29: pyserve.store.v1.RevokeContext.until:type_name -> google.protobuf.Timestamp
-	45, // 30: pyserve.store.v1.RevokeContext.ends:type_name -> google.protobuf.Timestamp
-	45, // 31: pyserve.store.v1.RevokeContext.at:type_name -> google.protobuf.Timestamp
-	45, // 32: pyserve.store.v1.Context.issued:type_name -> google.protobuf.Timestamp
-	45, // 33: pyserve.store.v1.Context.expires:type_name -> google.protobuf.Timestamp
-	45, // 34: pyserve.store.v1.Revocation.until:type_name -> google.protobuf.Timestamp
-	45, // 35: pyserve.store.v1.Revocation.ends:type_name -> google.protobuf.Timestamp
+	46, // 29: pyserve.store.v1.RevokeContext.until:type_name -> google.protobuf.Timestamp
+	46, // 30: pyserve.store.v1.RevokeContext.ends:type_name -> google.protobuf.Timestamp
+	46, // 31: pyserve.store.v1.RevokeContext.at:type_name -> google.protobuf.Timestamp
+	46, // 32: pyserve.store.v1.Context.issued:type_name -> google.protobuf.Timestamp
+	46, // 33: pyserve.store.v1.Context.expires:type_name -> google.protobuf.Timestamp
+	46, // 34: pyserve.store.v1.Revocation.until:type_name -> google.protobuf.Timestamp
+	46, // 35: pyserve.store.v1.Revocation.ends:type_name -> google.protobuf.Timestamp
 	25, // 36: pyserve.store.v1.SetAuthorities.authorities:type_name -> pyserve.store.v1.Authority
 	20, // 37: pyserve.store.v1.SetGossipKeys.keys:type_name -> pyserve.store.v1.GossipKeys
 	0,  // 38: pyserve.store.v1.GossipKeys.stage:type_name -> pyserve.store.v1.GossipStage
-	45, // 39: pyserve.store.v1.GossipKeys.since:type_name -> google.protobuf.Timestamp
+	46, // 39: pyserve.store.v1.GossipKeys.since:type_name -> google.protobuf.Timestamp
 	20, // 40: pyserve.store.v1.SetSealKeys.keys:type_name -> pyserve.store.v1.GossipKeys
 	23, // 41: pyserve.store.v1.PutEntry.entry:type_name -> pyserve.store.v1.Entry
-	45, // 42: pyserve.store.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	44, // 43: pyserve.store.v1.Revision.release:type_name -> pyserve.fleet.v1.Release
-	45, // 44: pyserve.store.v1.Revision.created:type_name -> google.protobuf.Timestamp
-	45, // 45: pyserve.store.v1.Node.enrolled:type_name -> google.protobuf.Timestamp
-	45, // 46: pyserve.store.v1.Node.gone:type_name -> google.protobuf.Timestamp
-	45, // 47: pyserve.store.v1.Token.created:type_name -> google.protobuf.Timestamp
-	45, // 48: pyserve.store.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	45, // 49: pyserve.store.v1.Server.joined:type_name -> google.protobuf.Timestamp
-	45, // 50: pyserve.store.v1.BackupHeader.created:type_name -> google.protobuf.Timestamp
+	46, // 42: pyserve.store.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	45, // 43: pyserve.store.v1.Revision.release:type_name -> pyserve.fleet.v1.Release
+	46, // 44: pyserve.store.v1.Revision.created:type_name -> google.protobuf.Timestamp
+	46, // 45: pyserve.store.v1.Node.enrolled:type_name -> google.protobuf.Timestamp
+	46, // 46: pyserve.store.v1.Node.gone:type_name -> google.protobuf.Timestamp
+	46, // 47: pyserve.store.v1.Token.created:type_name -> google.protobuf.Timestamp
+	46, // 48: pyserve.store.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	46, // 49: pyserve.store.v1.Server.joined:type_name -> google.protobuf.Timestamp
+	46, // 50: pyserve.store.v1.BackupHeader.created:type_name -> google.protobuf.Timestamp
 	36, // 51: pyserve.store.v1.SnapshotRecord.header:type_name -> pyserve.store.v1.SnapshotHeader
 	29, // 52: pyserve.store.v1.SnapshotRecord.resource:type_name -> pyserve.store.v1.ResourceReference
 	38, // 53: pyserve.store.v1.SnapshotRecord.active:type_name -> pyserve.store.v1.ActiveRevision
@@ -3774,14 +3844,15 @@ var file_pyserve_store_v1_store_proto_depIdxs = []int32{
 	37, // 70: pyserve.store.v1.SnapshotHeader.entry_removals:type_name -> pyserve.store.v1.EntryRemovals
 	28, // 71: pyserve.store.v1.ActiveRevision.revision:type_name -> pyserve.store.v1.Revision
 	28, // 72: pyserve.store.v1.PastRevision.revision:type_name -> pyserve.store.v1.Revision
-	43, // 73: pyserve.store.v1.PastRevision.removed:type_name -> pyserve.fleet.v1.ResourceKey
+	44, // 73: pyserve.store.v1.PastRevision.removed:type_name -> pyserve.fleet.v1.ResourceKey
 	29, // 74: pyserve.store.v1.PastRevision.restored:type_name -> pyserve.store.v1.ResourceReference
 	42, // 75: pyserve.store.v1.PublishedAddresses.sets:type_name -> pyserve.store.v1.AddressSet
-	76, // [76:76] is the sub-list for method output_type
-	76, // [76:76] is the sub-list for method input_type
-	76, // [76:76] is the sub-list for extension type_name
-	76, // [76:76] is the sub-list for extension extendee
-	0,  // [0:76] is the sub-list for field type_name
+	46, // 76: pyserve.store.v1.Standby.backup_created:type_name -> google.protobuf.Timestamp
+	77, // [77:77] is the sub-list for method output_type
+	77, // [77:77] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_store_v1_store_proto_init() }
@@ -3837,7 +3908,7 @@ func file_pyserve_store_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_store_v1_store_proto_rawDesc), len(file_pyserve_store_v1_store_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
