@@ -61,6 +61,14 @@ groups:
           summary: No control leads. Nodes go on serving, but nothing can be changed.
           runbook: Run `pyservectl get controls`, and start the controls that do not respond. Most of them must be up.
 
+      - alert: PyServeQuorumAtRisk
+        expr: pyserve_control_problems{kind="quorum_at_risk"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: One more failed control node would end the quorum.
+          runbook: Run `pyservectl status`. Repair the control node that it names, or remove it with `pyservectl control remove`.
+
       - alert: PyServeControlDisk
         expr: pyserve_control_disk_writable == 0
         for: 1m

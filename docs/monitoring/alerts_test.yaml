@@ -106,6 +106,17 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="PyServeNotConverged", alertstate="firing", severity="warning"}', value: 1}
 
+  - name: a lost control node, and one that restarts
+    interval: 1m
+    input_series:
+      - {series: 'pyserve_control_problems{instance="c1", kind="quorum_at_risk", severity="warning"}', values: "1x60"}
+      - {series: 'pyserve_control_problems{instance="d1", kind="quorum_at_risk", severity="warning"}', values: "0x17 1x40"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="PyServeQuorumAtRisk", alertstate="firing", instance="c1", kind="quorum_at_risk", severity="warning"}', value: 1}
+
   - name: a full disk and a full node
     interval: 1m
     input_series:
