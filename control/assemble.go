@@ -37,7 +37,7 @@ func (c *Control) assemble(started time.Time) {
 
 	c.Standby = standby.New(standby.Options{
 		Store: c.store, Peers: o.Replication.Peers, Endpoint: o.Endpoint, Dial: o.Dial, Logger: o.Logger,
-		Unclaimed: func() ([]string, error) { return c.dnsPublisher.Unclaimed() },
+		Unclaimed: func() ([]string, int, error) { return c.dnsPublisher.Unclaimed() },
 	})
 
 	no := nodes.Options{

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -12,12 +13,12 @@ import (
 )
 
 // publishNode connects a node with a public address, and updates the records once it has settled.
-func publishNode(t *testing.T, c *Control, z *zone, name, address string) {
+func publishNode(t *testing.T, c *Control, z *zone, name string, addresses ...string) {
 	t.Helper()
 	n := &fleettest.Node{Name: name, IgnoreIssued: true}
 	join(t, c, n)
 	for range 40 {
-		n.Send(fleettest.Status(&fleetv1.Status{Applied: n.Applied(), PublicAddresses: []string{address}}))
+		n.Send(fleettest.Status(&fleetv1.Status{Applied: n.Applied(), PublicAddresses: addresses}))
 		<-time.After(2 * time.Second)
 	}
 	newPublisher(c, z).Update(t.Context())
@@ -25,11 +26,12 @@ func publishNode(t *testing.T, c *Control, z *zone, name, address string) {
 
 func TestRestoreLeavesRunningAddressesInDNS(t *testing.T) {
 	for name, test := range map[string]struct {
-		running bool
+		running int
 		want    string
 	}{
-		"production is running": {true, "192.0.2.1"},
-		"all nodes are lost":    {false, "192.0.2.2"},
+		"production is running": {3, "192.0.2.1, 192.0.2.2, 192.0.2.3"},
+		"all nodes are lost":    {0, "192.0.2.9"},
+		"an address was reused": {1, "192.0.2.9"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) {
@@ -38,11 +40,11 @@ func TestRestoreLeavesRunningAddressesInDNS(t *testing.T) {
 				document := dnsDocument("www.example.com")
 				document.Data = append(document.Data, "  port: 8080\n"...)
 				mustApply(t, old, document)
-				publishNode(t, old, z, "n1", "192.0.2.1")
+				publishNode(t, old, z, "n1", "192.0.2.1", "192.0.2.2", "192.0.2.3")
 
 				network := memnet.New()
-				if test.running {
-					l, err := network.Listen("192.0.2.1:8080")
+				for i := range test.running {
+					l, err := network.Listen(fmt.Sprintf("192.0.2.%d:8080", i+1))
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -52,12 +54,12 @@ func TestRestoreLeavesRunningAddressesInDNS(t *testing.T) {
 				o.Dial = network.Dialer("restored")
 				restored := start(t, o)
 				restoreInto(t, old, restored)
-				publishNode(t, restored, z, "n2", "192.0.2.2")
+				publishNode(t, restored, z, "n2", "192.0.2.9")
 
 				if got := z.get("www.example.com A"); got != test.want {
 					t.Errorf("A records = %q, want %q", got, test.want)
 				}
-				if got := restored.Standby.Reason(); strings.Contains(got, "192.0.2.1") != test.running {
+				if got := restored.Standby.Reason(); strings.Contains(got, "192.0.2.1") != (test.running == 3) {
 					t.Errorf("Reason() = %q", got)
 				}
 			})

@@ -147,6 +147,29 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 	c.ctl("context", "list").expect(t, 0, "carol")
 }
 
+// TestRestoreAsATest follows "Test a restore" in docs/guides/backup.md.
+func TestRestoreAsATest(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	f := newAccessFixture(c)
+	c.ctl("restore", "--test", "--yes", f.backup).expect(t, 1, "nothing was changed")
+
+	c.rebuildControl(f.identity)
+	c.ctl("restore", "--test", "--yes", f.backup).expect(t, 0, "this cluster is a copy")
+	c.start(c.addNode("edge-1", "--token-file", f.validToken))
+	c.start(c.addNode("test"))
+	c.connected("test")
+	for _, name := range []string{"n1", "edge-1"} {
+		c.node(name).logs(t, "has a restored copy of the cluster")
+	}
+	c.ctl("status", "--strict").expect(t, 1, "restored_copy", "pyservectl cluster take-over")
+
+	c.ctl("cluster", "take-over").expect(t, 0, "now in charge")
+	c.connected("n1")
+	c.connected("edge-1")
+	c.ctl("cluster", "take-over").expect(t, 0, "already in charge")
+}
+
 func TestRebuildFromBackupOfRelease(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, version string, old binaries) {

@@ -282,6 +282,9 @@ func TestOneOfThreeControlsHasAFullDisk(t *testing.T) {
 	c.mustApply(route("/b", b.port))
 	now = runs{route("/b", b.port), now.revision + 1}
 	now.check(c)
+	eventually(t, "status names the full disk", func() string {
+		return c.ctl("status", "--strict").problem(1, []string{"problem (replication)", "no space left on device"})
+	})
 
 	makeRoom()
 	eventually(t, "the old leader has caught up", func() string {

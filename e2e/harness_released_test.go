@@ -53,7 +53,8 @@ func isAtLeast(t *testing.T, version, first string) bool {
 	return index(version) >= index(first)
 }
 
-// buildRelease builds into bin/releases, where later runs reuse the binaries.
+// buildRelease builds into bin/releases, where later runs reuse the binaries. Without optimizations,
+// a release compiles faster.
 func buildRelease(version, commit string) (binaries, error) {
 	dir, err := filepath.Abs(filepath.Join("..", "bin", "releases", version+"-"+commit))
 	if err != nil {
@@ -69,7 +70,8 @@ func buildRelease(version, commit string) (binaries, error) {
 		built=$(mktemp -d "$2/build.XXXXXX")
 		trap 'rm -rf "$source" "$built"' EXIT
 		git -C .. archive "$1" | tar -x -C "$source"
-		go build -C "$source" -buildvcs=false -ldflags "-s -X main.version=$3" -o "$built/" ./cmd/pyserve ./cmd/pyservectl
+		go build -C "$source" -buildvcs=false -gcflags './...=-N -l -dwarf=false' \
+			-ldflags "-s -X main.version=$3" -o "$built/" ./cmd/pyserve ./cmd/pyservectl
 		mv "$built/pyserve" "$built/pyservectl" "$2"`
 	if out, err := exec.Command("sh", "-ec", script, "sh", commit, dir, version).CombinedOutput(); err != nil {
 		return binaries{}, fmt.Errorf("build release %s: %w\n%s", version, err, out)

@@ -3,6 +3,7 @@ package api
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -20,6 +21,7 @@ import (
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/problems"
+	"github.com/pyserve/pyserve/control/standby"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -236,6 +238,7 @@ func restoreElsewhere(t *testing.T, c1 *member, before func()) *member {
 		t.Fatal(err)
 	}
 	before()
+	pause(time.Second)
 
 	restored, err := startMemberIn(t, dir, "c1", nil, "")
 	if err != nil {
@@ -287,6 +290,11 @@ func TestRestoredControlTakesOverOnlyFromALostCluster(t *testing.T) {
 
 				if got := restored.awaitProblem(t, problems.RestoredCopy, ""); !strings.Contains(got, "pyservectl cluster take-over") {
 					t.Errorf("problem = %q, want the command that takes over", got)
+				}
+				_, _, request := restored.enrollWithRequest(t, "test") // with the copy's token
+				_, err := restored.control.Nodes.Enroll(t.Context(), c1.token(t, control.JoinTokenFile), "n2", request)
+				if !errors.Is(err, standby.ErrOriginalNode) {
+					t.Errorf("Enroll with the original's token = %v, want %v", err, standby.ErrOriginalNode)
 				}
 				original, _ := c1.control.Gossip()
 				if copied, _ := restored.control.Gossip(); bytes.Equal(copied.Keys[0], original.Keys[0]) {

@@ -155,16 +155,16 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 	p.setProblem(strings.Join(problems, "; "))
 }
 
-// Unclaimed returns the addresses that the cluster has published, but that no connected node has. The
-// port of each is that of the main listener.
-func (p *DNSPublisher) Unclaimed() (addresses []string, err error) {
+// Unclaimed returns the addresses that the cluster has published, but that no connected node has, and
+// the number of all published ones. The port is that of the main listener.
+func (p *DNSPublisher) Unclaimed() (addresses []string, all int, err error) {
 	settings := p.settings()
 	if settings == nil {
-		return nil, nil
+		return nil, 0, nil
 	}
 	r, err := p.o.Revisions.Resources(p.o.Store.Active())
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 
 	var published, claimed []netip.Addr
@@ -172,7 +172,7 @@ func (p *DNSPublisher) Unclaimed() (addresses []string, err error) {
 		for _, family := range []dnsrecords.Family{dnsrecords.IPv4, dnsrecords.IPv6} {
 			sets, err := publishedAddresses(p.o.Store.Entry(recordKey{name, family}.entry()))
 			if err != nil {
-				return nil, err
+				return nil, 0, err
 			}
 			published = union(published, slices.Concat(sets...))
 		}
@@ -188,7 +188,7 @@ func (p *DNSPublisher) Unclaimed() (addresses []string, err error) {
 			addresses = append(addresses, netip.AddrPortFrom(a, uint16(r.Listener.GetPort())).String())
 		}
 	}
-	return addresses, nil
+	return addresses, len(published), nil
 }
 
 // settings returns the active revision's server.dns settings, or nil.

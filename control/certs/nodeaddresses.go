@@ -60,9 +60,10 @@ func correctHosts(nodes []fleet.Node, controls []string) []fleet.Node {
 			users[n.Host]++
 		}
 	}
+	isControl := map[string]bool{}
 	for _, endpoint := range controls {
 		host, _, _ := net.SplitHostPort(endpoint)
-		users[host]++
+		isControl[host] = true
 	}
 
 	nodes = slices.Clone(nodes)
@@ -75,10 +76,11 @@ func correctHosts(nodes []fleet.Node, controls []string) []fleet.Node {
 			others--
 		}
 		switch {
-		case err != nil || others == 0 || own.IsLoopback(): // with loopback gossip, it is on this machine
+		case err != nil || others == 0 && !isControl[n.Host]:
+		case own.IsLoopback(): // it is on this machine
 		case own.IsValid() && (!own.IsPrivate() || source.IsPrivate() || source.IsLoopback()):
 			nodes[i].Host = own.String()
-		default:
+		case others > 0:
 			nodes[i].Host = ""
 		}
 	}

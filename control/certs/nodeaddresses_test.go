@@ -84,6 +84,7 @@ func TestSharedSourceAddressIsNotPublished(t *testing.T) {
 		"a load balancer":          {[]string{"10.0.0.9", "10.0.0.9"}, []string{"10.0.0.1", "10.0.0.2"}, "10.0.0.1, 10.0.0.2"},
 		"a NAT gateway":            {[]string{"192.0.2.9", "192.0.2.9"}, []string{"10.0.0.1", "10.0.0.2"}, ""},
 		"the control nodes' proxy": {[]string{"10.0.0.100"}, []string{"10.0.0.1"}, "10.0.0.1"},
+		"a control node's machine": {[]string{"10.0.0.100"}, []string{""}, "10.0.0.100"},
 		"one machine":              {[]string{"192.0.2.1", "192.0.2.1"}, []string{"192.0.2.1", "127.0.0.1"}, "192.0.2.1, 192.0.2.1"},
 	} {
 		var nodes []fleet.Node

@@ -20,8 +20,9 @@ type Options struct {
 	Journal    *journal.Journal
 	// Members returns the nodes known to gossip, or nil if gossip is not running.
 	Members func() []replication.Member
-	// Admit returns an error for a registered node that must not connect. NewRegistry requires it.
-	Admit func(store.Node) error
+	// Admit returns an error if a node or a join token that was created at this time must be rejected.
+	// NewRegistry requires it.
+	Admit func(created time.Time) error
 	// Started is the start time of this control node.
 	Started time.Time
 	// ForgetAfter is the time after which a disconnected node is omitted from status.

@@ -84,6 +84,11 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	audit.SetActor(ctx, name, identity.RoleNode.String())
 	audit.Describe(ctx, "token %s", identity.TokenID(token))
+	record, _ := n.store.Token(identity.TokenID(token))
+	if err := n.options.Admit(record.Created); err != nil {
+		return nil, err
+	}
+
 	issued, err := n.ca.IssueNode(name, request)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)

@@ -25,7 +25,7 @@ func (n *Registry) admit(peer identity.Peer) error {
 		return cannotFollow(reason)
 	}
 	node, _ := n.store.Node(peer.Name)
-	return n.options.Admit(node)
+	return n.options.Admit(node.Enrolled)
 }
 
 // Serve serves the stream of a registered node until the stream ends or the node is revoked.

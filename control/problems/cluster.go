@@ -85,7 +85,7 @@ func (u *update) checkStandby() {
 	}
 	u.add(&Finding{
 		Kind: RestoredCopy, Severity: Warning, Title: "This restored cluster is not in charge",
-		Detail: u.Standby + "; to replace the original cluster, stop its control nodes and run pyservectl cluster take-over",
+		Detail: u.Standby + "; to replace the original cluster, run pyservectl cluster take-over once its control nodes have stopped",
 	})
 }
 

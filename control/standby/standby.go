@@ -4,8 +4,8 @@
 //
 // A restored cluster is a copy if an original control node responds, or if the operator says so. A copy
 // has its own gossip keys, rejects the original nodes, and leaves DNS and certificates alone until an
-// admin takes over. Otherwise, DNS and certificates wait only while a published address responds
-// whose node has not connected.
+// admin takes over. Otherwise, DNS and certificates wait only while half of the published addresses
+// respond although their nodes have not connected. Fewer may be survivors, or somebody else's machines.
 package standby
 
 import (
@@ -41,8 +41,9 @@ const (
 )
 
 var (
-	// ErrOriginalNode rejects the stream of a node that belongs to the original cluster.
-	ErrOriginalNode = errors.New("this control node has a restored copy of the cluster, and accepts only new nodes")
+	// ErrOriginalNode rejects a node, or a join token, that belongs to the original cluster.
+	ErrOriginalNode = errors.New("this control node has a restored copy of the cluster, " +
+		"and accepts only nodes that enroll with a join token created on the copy")
 	// ErrNotEmpty rejects a test in a cluster whose config it would replace.
 	ErrNotEmpty = errors.New("a restore can be tested only on a new control node without a config")
 )
@@ -54,8 +55,9 @@ type Options struct {
 	Peers replication.Peers
 	// Endpoint is this control node's API address.
 	Endpoint string
-	// Unclaimed returns the host:port of each published address that no connected node has.
-	Unclaimed func() ([]string, error)
+	// Unclaimed returns the host:port of each published address that no connected node has, and the
+	// number of all published addresses.
+	Unclaimed func() (addresses []string, published int, err error)
 	Dial      dialer.Func
 	Logger    *slog.Logger
 }
@@ -104,16 +106,17 @@ func (s *Standby) Reason() string {
 		return reason + ", so this copy leaves its nodes, DNS records and certificates alone"
 	}
 	if address := s.responding.Load(); address != nil && s.Active() {
-		return fmt.Sprintf("the published address %s is still running, but its node has not connected, "+
+		return fmt.Sprintf("the published address %s still responds, but its node has not connected, "+
 			"so DNS records and certificates are left alone", *address)
 	}
 	return ""
 }
 
-// Admit returns [ErrOriginalNode] if this cluster is a copy and the node came with the backup.
-func (s *Standby) Admit(node store.Node) error {
+// Admit returns [ErrOriginalNode] if this cluster is a copy, and a node or a token that was created at
+// this time came with the backup.
+func (s *Standby) Admit(created time.Time) error {
 	state, _ := s.load()
-	if state.GetCopyReason() != "" && !node.Enrolled.After(state.GetBackupCreated().AsTime()) {
+	if state.GetCopyReason() != "" && !created.After(state.GetBackupCreated().AsTime()) {
 		return ErrOriginalNode
 	}
 	return nil
@@ -174,7 +177,7 @@ func (s *Standby) probe(ctx context.Context, state *storev1.Standby, stored []by
 	if state.CopyReason = s.findOriginal(ctx, state.GetControls()); state.CopyReason != "" {
 		return s.save(ctx, state, stored)
 	}
-	unclaimed, err := s.options.Unclaimed()
+	unclaimed, published, err := s.options.Unclaimed()
 	if err != nil {
 		return err
 	}
@@ -186,13 +189,21 @@ func (s *Standby) probe(ctx context.Context, state *storev1.Standby, stored []by
 		}
 		return true, conn.Close()
 	})
-	if i := slices.Index(responses, true); i >= 0 {
+	var responding []string
+	for i, address := range unclaimed {
+		if responses[i] {
+			responding = append(responding, address)
+		}
+	}
+
+	isHalf := func(addresses []string) bool { return len(addresses) > 0 && 2*len(addresses) >= published }
+	if isHalf(responding) {
 		*seen = time.Now()
-		s.responding.Store(&unclaimed[i])
+		s.responding.Store(&responding[0])
 		return nil
 	}
 	s.responding.Store(nil)
-	if len(unclaimed) > 0 && time.Since(*seen) < silence {
+	if isHalf(unclaimed) && time.Since(*seen) < silence {
 		return nil
 	}
 	return s.options.Store.PutEntry(ctx, entryKey, nil, stored)
