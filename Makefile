@@ -112,9 +112,10 @@ test-packages: ## send requests through the programs of the .deb, the image and 
 e2e: ## run all end-to-end tests, bypassing the test cache
 	$(GOTEST) $(PARALLEL) -timeout 30m -count=1 ./e2e
 
+# vet needs the compiled dependencies, which are ready sooner without optimizations.
 .PHONY: lint-darwin
 lint-darwin: ## check that the programs and their tests compile for macOS
-	GOOS=darwin GOARCH=arm64 go vet ./...
+	GOOS=darwin GOARCH=arm64 go vet -gcflags='all=-N -l -dwarf=false' ./...
 
 .PHONY: lint-js
 lint-js: $(JSTOOLS)/node_modules ## run ESLint and tsc on the dashboard's JavaScript, except files marked @ts-nocheck; needs Node.js
