@@ -180,7 +180,7 @@ const saveCommittedInterval = time.Second
 
 // saveCommittedLoop periodically persists the commit index until the engine stops. raft does not persist it,
 // so a replica that starts without a leader would otherwise see nothing after the last snapshot. A stale
-// index is harmless.
+// index is harmless. The loop also expires address overrides.
 func (r *Replica) saveCommittedLoop(e *engine) {
 	ticker := time.NewTicker(saveCommittedInterval)
 	defer ticker.Stop()
@@ -190,6 +190,7 @@ func (r *Replica) saveCommittedLoop(e *engine) {
 		case <-e.stop:
 			return
 		}
+		r.machine.expireMoved()
 		if applied := r.machine.appliedIndex(); applied > kept && r.storage.saveCommitted(applied) == nil {
 			kept = applied
 		}

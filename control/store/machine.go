@@ -7,6 +7,7 @@ import (
 	"maps"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -169,7 +170,14 @@ type loggedServer struct {
 }
 
 // movedServer overrides the addresses in a server record until that record changes.
-type movedServer struct{ record, current Server }
+type movedServer struct {
+	record, current Server
+	announced       time.Time
+}
+
+// movedLifetime is how long an override outlasts the announcements, which repeat every few seconds.
+// A server that returns to the address in its record announces nothing.
+const movedLifetime = 10 * time.Second
 
 // updateServers recomputes m.servers. It must be called after any change to the records, m.applied or
 // m.moved, and before the change is signaled. The caller holds mu.
@@ -178,6 +186,8 @@ func (m *machine) updateServers() {
 	for id, moved := range m.moved {
 		if known[id] == moved.record {
 			known[id] = moved.current
+		} else {
+			delete(m.moved, id) // the record may change back
 		}
 	}
 	m.servers.Store(&known)
@@ -209,16 +219,31 @@ func (m *machine) recordedServers() map[string]Server {
 func (m *machine) setMoved(current Server) {
 	m.mu.Lock()
 	record, known := m.recordedServers()[current.ID]
-	updated := known && m.moved[current.ID] != movedServer{record, current}
-	if updated {
+	updated := known && m.moved[current.ID].current != current
+	if known {
 		if m.moved == nil {
 			m.moved = map[string]movedServer{}
 		}
-		m.moved[current.ID] = movedServer{record, current}
+		m.moved[current.ID] = movedServer{record, current, time.Now()}
 		m.updateServers()
 	}
 	m.mu.Unlock()
 	if updated {
+		m.notify()
+	}
+}
+
+// expireMoved removes the overrides that are no longer announced.
+func (m *machine) expireMoved() {
+	m.mu.Lock()
+	before := len(m.moved)
+	maps.DeleteFunc(m.moved, func(_ string, s movedServer) bool { return time.Since(s.announced) > movedLifetime })
+	expired := len(m.moved) < before
+	if expired {
+		m.updateServers()
+	}
+	m.mu.Unlock()
+	if expired {
 		m.notify()
 	}
 }

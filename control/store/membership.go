@@ -109,9 +109,9 @@ func (m Membership) PutServer(ctx context.Context, server Server) error {
 	return nil
 }
 
-// OverrideAddresses uses a control node's announced addresses until its record changes. This lets the control
-// nodes elect a leader even if all their addresses have changed; the leader then stores the new addresses.
-// Unknown servers are ignored.
+// OverrideAddresses uses a control node's announced addresses until its record changes or the
+// announcements stop. This lets the control nodes elect a leader even if all their addresses have
+// changed; the leader then stores the new addresses. Unknown servers are ignored.
 func (m Membership) OverrideAddresses(server Server) error {
 	if err := server.check(); err != nil {
 		return err
