@@ -12,6 +12,8 @@ import (
 	"testing"
 )
 
+func init() { children["full disk"] = fullDisk }
+
 // fullDisk commits until it reaches a file size limit, which behaves like a full disk, and then has the limit lifted.
 // It prints what it observes.
 func fullDisk(dir string) {

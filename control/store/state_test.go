@@ -315,7 +315,7 @@ func TestAddressesAreFoundWhileAnEntryIsApplied(t *testing.T) {
 	defer m.mu.Unlock()
 	found := make(chan string, 1)
 	go func() {
-		address, err := addressProvider{m}.ServerAddr("c1")
+		address, err := streamLayer{machine: m}.ServerAddr("c1")
 		if err != nil {
 			t.Error(err)
 		}
@@ -323,7 +323,7 @@ func TestAddressesAreFoundWhileAnEntryIsApplied(t *testing.T) {
 	}()
 	select {
 	case address := <-found:
-		if address != "c1:1" {
+		if address != "c1@c1:1" {
 			t.Errorf("the address is %q", address)
 		}
 	case <-time.After(time.Minute):

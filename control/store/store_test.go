@@ -35,7 +35,6 @@ func TestMain(m *testing.M) {
 // children are the functions that the test binary can run in a killable child process.
 var children = map[string]func(dir string){
 	"commits forever": commitsForever,
-	"full disk":       fullDisk,
 }
 
 // child re-executes the test binary. lines returns its output.
