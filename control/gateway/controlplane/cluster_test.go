@@ -287,7 +287,8 @@ func TestReadOnly(t *testing.T) {
 	conn := g.connect(file)
 	allowed := func(name string) bool {
 		return name == "Enroll" || name == "Connect" || name == "Renew" || name == "Fetch" || name == "FindFiles" ||
-			name == "DiffRevisions" || strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List") ||
+			name == "CheckNode" || name == "DiffRevisions" ||
+			strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List") ||
 			strings.HasPrefix(name, "Watch") || strings.HasPrefix(name, "Explain")
 	}
 	for _, service := range []grpc.ServiceDesc{
