@@ -2,6 +2,7 @@ package control
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,7 +19,7 @@ func publishNode(t *testing.T, c *Control, z *zone, name string, addresses ...st
 	n := &fleettest.Node{Name: name, IgnoreIssued: true}
 	join(t, c, n)
 	for range 40 {
-		n.Send(fleettest.Status(&fleetv1.Status{Applied: n.Applied(), PublicAddresses: addresses}))
+		n.Send(fleettest.Status(&fleetv1.Status{Applied: n.Applied(), PublicAddresses: slices.Clone(addresses)}))
 		<-time.After(2 * time.Second)
 	}
 	newPublisher(c, z).Update(t.Context())
