@@ -189,8 +189,9 @@ func TestRaftTimeoutDecidesWhenTheLeaderIsReplaced(t *testing.T) {
 				// A call waits for the election, however long that takes.
 				c1.stop()
 				synctest.Wait()
-				if _, err := apply(t, c2.operators(t), document(part("", sample))...); err != nil {
-					t.Errorf("apply after the loss of c1: %v", err)
+				access := operatorv1.NewAccessClient(c2.operator(t))
+				if _, err := access.CreateToken(deadline(t), &operatorv1.CreateTokenRequest{}); err != nil {
+					t.Errorf("CreateToken after the loss of c1: %v", err)
 				}
 			})
 		})
