@@ -152,7 +152,7 @@ func TestRestoreAsATest(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	f := newAccessFixture(c)
-	c.ctl("restore", "--test", "--yes", f.backup).expect(t, 1, "nothing was changed")
+	c.ctl("restore", "--test", "--yes", f.backup).expect(t, 2, "nothing was changed")
 
 	c.rebuildControl(f.identity)
 	c.ctl("restore", "--test", "--yes", f.backup).expect(t, 0, "this cluster is a copy")

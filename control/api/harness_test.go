@@ -159,6 +159,7 @@ func (s *site) close(t *testing.T) {
 	if err := s.control.Stop(); err != nil {
 		t.Error(err)
 	}
+	s.server.GracefulStop() // waits for the handlers, which must not outlive a bubble
 }
 
 func (s *site) dial(t *testing.T, with credentials.TransportCredentials) *grpc.ClientConn {

@@ -190,7 +190,8 @@ func TestRaftTimeoutDecidesWhenTheLeaderIsReplaced(t *testing.T) {
 				c1.stop()
 				synctest.Wait()
 				access := operatorv1.NewAccessClient(c2.operator(t))
-				if _, err := access.CreateToken(deadline(t), &operatorv1.CreateTokenRequest{}); err != nil {
+				request := &operatorv1.CreateTokenRequest{Kind: operatorv1.TokenKind_TOKEN_KIND_JOIN}
+				if _, err := access.CreateToken(deadline(t), request); err != nil {
 					t.Errorf("CreateToken after the loss of c1: %v", err)
 				}
 			})
