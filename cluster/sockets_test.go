@@ -19,6 +19,7 @@ import (
 )
 
 func TestMembersJoinOverSockets(t *testing.T) {
+	testenv.Long(t, "depends on real probe timeouts")
 	first, options := socketOptions(t, "a"), socketOptions(t, "b")
 	// Use intervals long enough for a busy machine; members that consider each other dead miss the leave.
 	first.Timing, options.Timing = gossip.Timing{}, gossip.Timing{}
