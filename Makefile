@@ -38,7 +38,7 @@ PARALLEL := -p 4 -parallel 6 -vet=off
 
 .PHONY: up
 up: ## build quickly, without PGO, and run a local demo cluster; Ctrl-C stops it
-	@echo 'Building bin/pyserve and bin/pyservectl. The first build takes a minute or two.'
+	@echo 'Building bin/pyserve and bin/pyservectl. The first build takes a few minutes.'
 	@go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/pyserve ./cmd/pyservectl
 	@unset GOGC; exec bin/pyserve up
 
