@@ -275,7 +275,7 @@ func (x Drain_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Drain_What.Descriptor instead.
 func (Drain_What) EnumDescriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{64, 0}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{65, 0}
 }
 
 type CheckNodeRequest struct {
@@ -3150,7 +3150,9 @@ type Status struct {
 	// The node sees another serving node in gossip. False from older nodes.
 	HasPeers bool `protobuf:"varint,640,opt,name=has_peers,json=hasPeers,proto3" json:"has_peers,omitempty"`
 	// The gossip addresses that the node cannot reach directly. At most 16. Empty from older nodes.
-	Unreachable   []string `protobuf:"bytes,660,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	Unreachable []string `protobuf:"bytes,660,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// The latest logins with auth.oidc, without those that a visitor has spoiled. At most 250.
+	Logins        []*Login `protobuf:"bytes,680,rep,name=logins,proto3" json:"logins,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3353,6 +3355,76 @@ func (x *Status) GetUnreachable() []string {
 	return nil
 }
 
+func (x *Status) GetLogins() []*Login {
+	if x != nil {
+		return x.Logins
+	}
+	return nil
+}
+
+// Login is the result of a login.
+type Login struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Route string                 `protobuf:"bytes,1,opt,name=route,proto3" json:"route,omitempty"`
+	// Unix milliseconds.
+	Time int64 `protobuf:"varint,2,opt,name=time,proto3" json:"time,omitempty"`
+	// The cause, or empty for a success.
+	Failure       string `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Login) Reset() {
+	*x = Login{}
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Login) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Login) ProtoMessage() {}
+
+func (x *Login) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Login.ProtoReflect.Descriptor instead.
+func (*Login) Descriptor() ([]byte, []int) {
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Login) GetRoute() string {
+	if x != nil {
+		return x.Route
+	}
+	return ""
+}
+
+func (x *Login) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
+func (x *Login) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 // ListenerStatus describes one of a node's listeners.
 type ListenerStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3367,7 +3439,7 @@ type ListenerStatus struct {
 
 func (x *ListenerStatus) Reset() {
 	*x = ListenerStatus{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3379,7 +3451,7 @@ func (x *ListenerStatus) String() string {
 func (*ListenerStatus) ProtoMessage() {}
 
 func (x *ListenerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3392,7 +3464,7 @@ func (x *ListenerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListenerStatus.ProtoReflect.Descriptor instead.
 func (*ListenerStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListenerStatus) GetName() string {
@@ -3439,7 +3511,7 @@ type BackendStatus struct {
 
 func (x *BackendStatus) Reset() {
 	*x = BackendStatus{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3523,7 @@ func (x *BackendStatus) String() string {
 func (*BackendStatus) ProtoMessage() {}
 
 func (x *BackendStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3536,7 @@ func (x *BackendStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendStatus.ProtoReflect.Descriptor instead.
 func (*BackendStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BackendStatus) GetRoute() string {
@@ -3537,7 +3609,7 @@ type EndpointStatus struct {
 
 func (x *EndpointStatus) Reset() {
 	*x = EndpointStatus{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3621,7 @@ func (x *EndpointStatus) String() string {
 func (*EndpointStatus) ProtoMessage() {}
 
 func (x *EndpointStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3634,7 @@ func (x *EndpointStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointStatus.ProtoReflect.Descriptor instead.
 func (*EndpointStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *EndpointStatus) GetAddress() string {
@@ -3630,7 +3702,7 @@ type StaleName struct {
 
 func (x *StaleName) Reset() {
 	*x = StaleName{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3714,7 @@ func (x *StaleName) String() string {
 func (*StaleName) ProtoMessage() {}
 
 func (x *StaleName) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3727,7 @@ func (x *StaleName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaleName.ProtoReflect.Descriptor instead.
 func (*StaleName) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StaleName) GetBackend() string {
@@ -3722,7 +3794,7 @@ type Question struct {
 
 func (x *Question) Reset() {
 	*x = Question{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3734,7 +3806,7 @@ func (x *Question) String() string {
 func (*Question) ProtoMessage() {}
 
 func (x *Question) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3747,7 +3819,7 @@ func (x *Question) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Question.ProtoReflect.Descriptor instead.
 func (*Question) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Question) GetId() uint64 {
@@ -3876,7 +3948,7 @@ type PoolProbe struct {
 
 func (x *PoolProbe) Reset() {
 	*x = PoolProbe{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3888,7 +3960,7 @@ func (x *PoolProbe) String() string {
 func (*PoolProbe) ProtoMessage() {}
 
 func (x *PoolProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3901,7 +3973,7 @@ func (x *PoolProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolProbe.ProtoReflect.Descriptor instead.
 func (*PoolProbe) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PoolProbe) GetLive() []string {
@@ -3936,7 +4008,7 @@ type UnreachablePools struct {
 
 func (x *UnreachablePools) Reset() {
 	*x = UnreachablePools{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4020,7 @@ func (x *UnreachablePools) String() string {
 func (*UnreachablePools) ProtoMessage() {}
 
 func (x *UnreachablePools) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4033,7 @@ func (x *UnreachablePools) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreachablePools.ProtoReflect.Descriptor instead.
 func (*UnreachablePools) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UnreachablePools) GetLive() map[string]string {
@@ -3990,7 +4062,7 @@ type SiteAnnouncement struct {
 
 func (x *SiteAnnouncement) Reset() {
 	*x = SiteAnnouncement{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4002,7 +4074,7 @@ func (x *SiteAnnouncement) String() string {
 func (*SiteAnnouncement) ProtoMessage() {}
 
 func (x *SiteAnnouncement) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4015,7 +4087,7 @@ func (x *SiteAnnouncement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteAnnouncement.ProtoReflect.Descriptor instead.
 func (*SiteAnnouncement) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SiteAnnouncement) GetDigest() []byte {
@@ -4071,7 +4143,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4083,7 +4155,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4096,7 +4168,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Answer) GetId() uint64 {
@@ -4255,7 +4327,7 @@ type Replay struct {
 
 func (x *Replay) Reset() {
 	*x = Replay{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4339,7 @@ func (x *Replay) String() string {
 func (*Replay) ProtoMessage() {}
 
 func (x *Replay) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4352,7 @@ func (x *Replay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replay.ProtoReflect.Descriptor instead.
 func (*Replay) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Replay) GetSampled() uint64 {
@@ -4359,7 +4431,7 @@ type MovedRequests struct {
 
 func (x *MovedRequests) Reset() {
 	*x = MovedRequests{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4371,7 +4443,7 @@ func (x *MovedRequests) String() string {
 func (*MovedRequests) ProtoMessage() {}
 
 func (x *MovedRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4384,7 +4456,7 @@ func (x *MovedRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedRequests.ProtoReflect.Descriptor instead.
 func (*MovedRequests) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MovedRequests) GetMethod() string {
@@ -4457,7 +4529,7 @@ type FailureRecord struct {
 
 func (x *FailureRecord) Reset() {
 	*x = FailureRecord{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +4541,7 @@ func (x *FailureRecord) String() string {
 func (*FailureRecord) ProtoMessage() {}
 
 func (x *FailureRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +4554,7 @@ func (x *FailureRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureRecord.ProtoReflect.Descriptor instead.
 func (*FailureRecord) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FailureRecord) GetRequest() *FailedRequest {
@@ -4538,7 +4610,7 @@ type FailedRequest struct {
 
 func (x *FailedRequest) Reset() {
 	*x = FailedRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4550,7 +4622,7 @@ func (x *FailedRequest) String() string {
 func (*FailedRequest) ProtoMessage() {}
 
 func (x *FailedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4563,7 +4635,7 @@ func (x *FailedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedRequest.ProtoReflect.Descriptor instead.
 func (*FailedRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FailedRequest) GetRequestId() string {
@@ -4679,7 +4751,7 @@ type FailedAttempt struct {
 
 func (x *FailedAttempt) Reset() {
 	*x = FailedAttempt{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +4763,7 @@ func (x *FailedAttempt) String() string {
 func (*FailedAttempt) ProtoMessage() {}
 
 func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +4776,7 @@ func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAttempt.ProtoReflect.Descriptor instead.
 func (*FailedAttempt) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *FailedAttempt) GetBackend() string {
@@ -4753,7 +4825,7 @@ type Verdicts struct {
 
 func (x *Verdicts) Reset() {
 	*x = Verdicts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4765,7 +4837,7 @@ func (x *Verdicts) String() string {
 func (*Verdicts) ProtoMessage() {}
 
 func (x *Verdicts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4778,7 +4850,7 @@ func (x *Verdicts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdicts.ProtoReflect.Descriptor instead.
 func (*Verdicts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Verdicts) GetEvidence() []*Evidence {
@@ -4820,7 +4892,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4832,7 +4904,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4845,7 +4917,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Evidence) GetStatus() *BackendStatus {
@@ -4950,7 +5022,7 @@ type Vote struct {
 
 func (x *Vote) Reset() {
 	*x = Vote{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4962,7 +5034,7 @@ func (x *Vote) String() string {
 func (*Vote) ProtoMessage() {}
 
 func (x *Vote) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4975,7 +5047,7 @@ func (x *Vote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vote.ProtoReflect.Descriptor instead.
 func (*Vote) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Vote) GetNode() string {
@@ -5034,7 +5106,7 @@ type TakeSample struct {
 
 func (x *TakeSample) Reset() {
 	*x = TakeSample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5118,7 @@ func (x *TakeSample) String() string {
 func (*TakeSample) ProtoMessage() {}
 
 func (x *TakeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5131,7 @@ func (x *TakeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeSample.ProtoReflect.Descriptor instead.
 func (*TakeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TakeSample) GetRoutes() uint32 {
@@ -5104,7 +5176,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5116,7 +5188,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5129,7 +5201,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Sample) GetAt() *durationpb.Duration {
@@ -5219,7 +5291,7 @@ type RouteCounts struct {
 
 func (x *RouteCounts) Reset() {
 	*x = RouteCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5231,7 +5303,7 @@ func (x *RouteCounts) String() string {
 func (*RouteCounts) ProtoMessage() {}
 
 func (x *RouteCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5244,7 +5316,7 @@ func (x *RouteCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteCounts.ProtoReflect.Descriptor instead.
 func (*RouteCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RouteCounts) GetRoute() string {
@@ -5275,7 +5347,7 @@ type BackendCounts struct {
 
 func (x *BackendCounts) Reset() {
 	*x = BackendCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5287,7 +5359,7 @@ func (x *BackendCounts) String() string {
 func (*BackendCounts) ProtoMessage() {}
 
 func (x *BackendCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5300,7 +5372,7 @@ func (x *BackendCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendCounts.ProtoReflect.Descriptor instead.
 func (*BackendCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{61}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BackendCounts) GetAddress() string {
@@ -5337,7 +5409,7 @@ type EndpointTraffic struct {
 
 func (x *EndpointTraffic) Reset() {
 	*x = EndpointTraffic{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5349,7 +5421,7 @@ func (x *EndpointTraffic) String() string {
 func (*EndpointTraffic) ProtoMessage() {}
 
 func (x *EndpointTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[62]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5362,7 +5434,7 @@ func (x *EndpointTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointTraffic.ProtoReflect.Descriptor instead.
 func (*EndpointTraffic) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{62}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *EndpointTraffic) GetQueried() *Counts {
@@ -5414,7 +5486,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5426,7 +5498,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[63]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5439,7 +5511,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{63}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Counts) GetRequests() uint64 {
@@ -5524,7 +5596,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5536,7 +5608,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[64]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5549,7 +5621,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{64}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Drain) GetWhat() Drain_What {
@@ -5580,7 +5652,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5592,7 +5664,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5605,7 +5677,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{65}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Load) GetRequests() uint64 {
@@ -5643,7 +5715,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5655,7 +5727,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5668,7 +5740,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{66}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Forward) GetMethod() string {
@@ -5889,7 +5961,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bNeedFull\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\t\n" +
-	"\aLeaving\"\xfc\b\n" +
+	"\aLeaving\"\xae\t\n" +
 	"\x06Status\x123\n" +
 	"\aapplied\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\aapplied\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12%\n" +
@@ -5917,10 +5989,15 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\rmissing_sites\x18\xe0\x03 \x03(\v2\x1c.pyserve.site.v1.MissingSiteR\fmissingSites\x12+\n" +
 	"\x11config_file_error\x18\xec\x04 \x01(\tR\x0fconfigFileError\x12\x1c\n" +
 	"\thas_peers\x18\x80\x05 \x01(\bR\bhasPeers\x12!\n" +
-	"\vunreachable\x18\x94\x05 \x03(\tR\vunreachable\x1a9\n" +
+	"\vunreachable\x18\x94\x05 \x03(\tR\vunreachable\x120\n" +
+	"\x06logins\x18\xa8\x05 \x03(\v2\x17.pyserve.fleet.v1.LoginR\x06logins\x1a9\n" +
 	"\vPurgedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"N\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"K\n" +
+	"\x05Login\x12\x14\n" +
+	"\x05route\x18\x01 \x01(\tR\x05route\x12\x12\n" +
+	"\x04time\x18\x02 \x01(\x03R\x04time\x12\x18\n" +
+	"\afailure\x18\x03 \x01(\tR\afailure\"N\n" +
 	"\x0eListenerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12\x10\n" +
@@ -6178,7 +6255,7 @@ func file_pyserve_fleet_v1_fleet_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_fleet_v1_fleet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(BootstrapState)(0),           // 0: pyserve.fleet.v1.BootstrapState
 	(BackendState)(0),             // 1: pyserve.fleet.v1.BackendState
@@ -6225,44 +6302,45 @@ var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(*NeedFull)(nil),              // 42: pyserve.fleet.v1.NeedFull
 	(*Leaving)(nil),               // 43: pyserve.fleet.v1.Leaving
 	(*Status)(nil),                // 44: pyserve.fleet.v1.Status
-	(*ListenerStatus)(nil),        // 45: pyserve.fleet.v1.ListenerStatus
-	(*BackendStatus)(nil),         // 46: pyserve.fleet.v1.BackendStatus
-	(*EndpointStatus)(nil),        // 47: pyserve.fleet.v1.EndpointStatus
-	(*StaleName)(nil),             // 48: pyserve.fleet.v1.StaleName
-	(*Question)(nil),              // 49: pyserve.fleet.v1.Question
-	(*PoolProbe)(nil),             // 50: pyserve.fleet.v1.PoolProbe
-	(*UnreachablePools)(nil),      // 51: pyserve.fleet.v1.UnreachablePools
-	(*SiteAnnouncement)(nil),      // 52: pyserve.fleet.v1.SiteAnnouncement
-	(*Answer)(nil),                // 53: pyserve.fleet.v1.Answer
-	(*Replay)(nil),                // 54: pyserve.fleet.v1.Replay
-	(*MovedRequests)(nil),         // 55: pyserve.fleet.v1.MovedRequests
-	(*FailureRecord)(nil),         // 56: pyserve.fleet.v1.FailureRecord
-	(*FailedRequest)(nil),         // 57: pyserve.fleet.v1.FailedRequest
-	(*FailedAttempt)(nil),         // 58: pyserve.fleet.v1.FailedAttempt
-	(*Verdicts)(nil),              // 59: pyserve.fleet.v1.Verdicts
-	(*Evidence)(nil),              // 60: pyserve.fleet.v1.Evidence
-	(*Vote)(nil),                  // 61: pyserve.fleet.v1.Vote
-	(*TakeSample)(nil),            // 62: pyserve.fleet.v1.TakeSample
-	(*Sample)(nil),                // 63: pyserve.fleet.v1.Sample
-	(*RouteCounts)(nil),           // 64: pyserve.fleet.v1.RouteCounts
-	(*BackendCounts)(nil),         // 65: pyserve.fleet.v1.BackendCounts
-	(*EndpointTraffic)(nil),       // 66: pyserve.fleet.v1.EndpointTraffic
-	(*Counts)(nil),                // 67: pyserve.fleet.v1.Counts
-	(*Drain)(nil),                 // 68: pyserve.fleet.v1.Drain
-	(*Load)(nil),                  // 69: pyserve.fleet.v1.Load
-	(*Forward)(nil),               // 70: pyserve.fleet.v1.Forward
-	nil,                           // 71: pyserve.fleet.v1.Status.PurgedEntry
-	nil,                           // 72: pyserve.fleet.v1.UnreachablePools.LiveEntry
-	nil,                           // 73: pyserve.fleet.v1.UnreachablePools.PreparedEntry
-	(*EndpointUpdate)(nil),        // 74: pyserve.fleet.v1.EndpointUpdate
-	(*timestamppb.Timestamp)(nil), // 75: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 76: google.protobuf.Duration
-	(*KnownEndpoints)(nil),        // 77: pyserve.fleet.v1.KnownEndpoints
-	(*EndpointVersion)(nil),       // 78: pyserve.fleet.v1.EndpointVersion
-	(*DockerReport)(nil),          // 79: pyserve.fleet.v1.DockerReport
-	(*v1.MissingSite)(nil),        // 80: pyserve.site.v1.MissingSite
-	(*EndpointQuery)(nil),         // 81: pyserve.fleet.v1.EndpointQuery
-	(*EndpointProgress)(nil),      // 82: pyserve.fleet.v1.EndpointProgress
+	(*Login)(nil),                 // 45: pyserve.fleet.v1.Login
+	(*ListenerStatus)(nil),        // 46: pyserve.fleet.v1.ListenerStatus
+	(*BackendStatus)(nil),         // 47: pyserve.fleet.v1.BackendStatus
+	(*EndpointStatus)(nil),        // 48: pyserve.fleet.v1.EndpointStatus
+	(*StaleName)(nil),             // 49: pyserve.fleet.v1.StaleName
+	(*Question)(nil),              // 50: pyserve.fleet.v1.Question
+	(*PoolProbe)(nil),             // 51: pyserve.fleet.v1.PoolProbe
+	(*UnreachablePools)(nil),      // 52: pyserve.fleet.v1.UnreachablePools
+	(*SiteAnnouncement)(nil),      // 53: pyserve.fleet.v1.SiteAnnouncement
+	(*Answer)(nil),                // 54: pyserve.fleet.v1.Answer
+	(*Replay)(nil),                // 55: pyserve.fleet.v1.Replay
+	(*MovedRequests)(nil),         // 56: pyserve.fleet.v1.MovedRequests
+	(*FailureRecord)(nil),         // 57: pyserve.fleet.v1.FailureRecord
+	(*FailedRequest)(nil),         // 58: pyserve.fleet.v1.FailedRequest
+	(*FailedAttempt)(nil),         // 59: pyserve.fleet.v1.FailedAttempt
+	(*Verdicts)(nil),              // 60: pyserve.fleet.v1.Verdicts
+	(*Evidence)(nil),              // 61: pyserve.fleet.v1.Evidence
+	(*Vote)(nil),                  // 62: pyserve.fleet.v1.Vote
+	(*TakeSample)(nil),            // 63: pyserve.fleet.v1.TakeSample
+	(*Sample)(nil),                // 64: pyserve.fleet.v1.Sample
+	(*RouteCounts)(nil),           // 65: pyserve.fleet.v1.RouteCounts
+	(*BackendCounts)(nil),         // 66: pyserve.fleet.v1.BackendCounts
+	(*EndpointTraffic)(nil),       // 67: pyserve.fleet.v1.EndpointTraffic
+	(*Counts)(nil),                // 68: pyserve.fleet.v1.Counts
+	(*Drain)(nil),                 // 69: pyserve.fleet.v1.Drain
+	(*Load)(nil),                  // 70: pyserve.fleet.v1.Load
+	(*Forward)(nil),               // 71: pyserve.fleet.v1.Forward
+	nil,                           // 72: pyserve.fleet.v1.Status.PurgedEntry
+	nil,                           // 73: pyserve.fleet.v1.UnreachablePools.LiveEntry
+	nil,                           // 74: pyserve.fleet.v1.UnreachablePools.PreparedEntry
+	(*EndpointUpdate)(nil),        // 75: pyserve.fleet.v1.EndpointUpdate
+	(*timestamppb.Timestamp)(nil), // 76: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 77: google.protobuf.Duration
+	(*KnownEndpoints)(nil),        // 78: pyserve.fleet.v1.KnownEndpoints
+	(*EndpointVersion)(nil),       // 79: pyserve.fleet.v1.EndpointVersion
+	(*DockerReport)(nil),          // 80: pyserve.fleet.v1.DockerReport
+	(*v1.MissingSite)(nil),        // 81: pyserve.site.v1.MissingSite
+	(*EndpointQuery)(nil),         // 82: pyserve.fleet.v1.EndpointQuery
+	(*EndpointProgress)(nil),      // 83: pyserve.fleet.v1.EndpointProgress
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	15,  // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
@@ -6275,29 +6353,29 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	42,  // 7: pyserve.fleet.v1.FromNode.need_full:type_name -> pyserve.fleet.v1.NeedFull
 	44,  // 8: pyserve.fleet.v1.FromNode.status:type_name -> pyserve.fleet.v1.Status
 	43,  // 9: pyserve.fleet.v1.FromNode.leaving:type_name -> pyserve.fleet.v1.Leaving
-	53,  // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
+	54,  // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
 	27,  // 11: pyserve.fleet.v1.ToNode.welcome:type_name -> pyserve.fleet.v1.Welcome
 	33,  // 12: pyserve.fleet.v1.ToNode.offer:type_name -> pyserve.fleet.v1.Offer
 	34,  // 13: pyserve.fleet.v1.ToNode.offer_part:type_name -> pyserve.fleet.v1.OfferPart
 	39,  // 14: pyserve.fleet.v1.ToNode.commit:type_name -> pyserve.fleet.v1.Commit
 	40,  // 15: pyserve.fleet.v1.ToNode.abort:type_name -> pyserve.fleet.v1.Abort
-	49,  // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
+	50,  // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
 	31,  // 17: pyserve.fleet.v1.ToNode.authority:type_name -> pyserve.fleet.v1.AuthorityInUse
 	29,  // 18: pyserve.fleet.v1.ToNode.gossip_keys:type_name -> pyserve.fleet.v1.GossipKeys
 	30,  // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
 	28,  // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
 	25,  // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
-	74,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
+	75,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
 	18,  // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
 	19,  // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
 	20,  // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
-	75,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
-	75,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
-	75,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
-	76,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
+	76,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
+	76,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
+	76,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
+	77,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
 	32,  // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
 	32,  // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
-	77,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
+	78,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
 	20,  // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	20,  // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	32,  // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
@@ -6306,87 +6384,88 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	38,  // 38: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
 	32,  // 39: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
 	32,  // 40: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
-	46,  // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	47,  // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
 	38,  // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
 	20,  // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	78,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
-	79,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
-	45,  // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	48,  // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	71,  // 48: pyserve.fleet.v1.Status.purged:type_name -> pyserve.fleet.v1.Status.PurgedEntry
-	80,  // 49: pyserve.fleet.v1.Status.missing_sites:type_name -> pyserve.site.v1.MissingSite
-	1,   // 50: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	75,  // 51: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
-	47,  // 52: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
-	1,   // 53: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	75,  // 54: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
-	75,  // 55: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
-	68,  // 56: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
-	62,  // 57: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	81,  // 58: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
-	32,  // 59: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
-	52,  // 60: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
-	50,  // 61: pyserve.fleet.v1.Question.probe:type_name -> pyserve.fleet.v1.PoolProbe
-	32,  // 62: pyserve.fleet.v1.PoolProbe.release:type_name -> pyserve.fleet.v1.Release
-	72,  // 63: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
-	73,  // 64: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
-	70,  // 65: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	46,  // 66: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	69,  // 67: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	63,  // 68: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	59,  // 69: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	82,  // 70: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
-	66,  // 71: pyserve.fleet.v1.Answer.endpoint_traffic:type_name -> pyserve.fleet.v1.EndpointTraffic
-	56,  // 72: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	54,  // 73: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	51,  // 74: pyserve.fleet.v1.Answer.unreachable:type_name -> pyserve.fleet.v1.UnreachablePools
-	76,  // 75: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	55,  // 76: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	55,  // 77: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
-	2,   // 78: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	57,  // 79: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	57,  // 80: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	57,  // 81: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	75,  // 82: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	76,  // 83: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	58,  // 84: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	76,  // 85: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	60,  // 86: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	46,  // 87: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	46,  // 88: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	61,  // 89: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	75,  // 90: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	75,  // 91: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	76,  // 92: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	76,  // 93: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	69,  // 94: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	67,  // 95: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	64,  // 96: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	65,  // 97: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	67,  // 98: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	67,  // 99: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	65,  // 100: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
-	67,  // 101: pyserve.fleet.v1.EndpointTraffic.queried:type_name -> pyserve.fleet.v1.Counts
-	67,  // 102: pyserve.fleet.v1.EndpointTraffic.others:type_name -> pyserve.fleet.v1.Counts
-	3,   // 103: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	76,  // 104: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	6,   // 105: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	8,   // 106: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	10,  // 107: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	16,  // 108: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	13,  // 109: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	4,   // 110: pyserve.fleet.v1.Fleet.CheckNode:input_type -> pyserve.fleet.v1.CheckNodeRequest
-	7,   // 111: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	9,   // 112: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	11,  // 113: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	17,  // 114: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	14,  // 115: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	5,   // 116: pyserve.fleet.v1.Fleet.CheckNode:output_type -> pyserve.fleet.v1.CheckNodeResponse
-	111, // [111:117] is the sub-list for method output_type
-	105, // [105:111] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	79,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	80,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	46,  // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	49,  // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	72,  // 48: pyserve.fleet.v1.Status.purged:type_name -> pyserve.fleet.v1.Status.PurgedEntry
+	81,  // 49: pyserve.fleet.v1.Status.missing_sites:type_name -> pyserve.site.v1.MissingSite
+	45,  // 50: pyserve.fleet.v1.Status.logins:type_name -> pyserve.fleet.v1.Login
+	1,   // 51: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	76,  // 52: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	48,  // 53: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
+	1,   // 54: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	76,  // 55: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
+	76,  // 56: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
+	69,  // 57: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	63,  // 58: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
+	82,  // 59: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	32,  // 60: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
+	53,  // 61: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
+	51,  // 62: pyserve.fleet.v1.Question.probe:type_name -> pyserve.fleet.v1.PoolProbe
+	32,  // 63: pyserve.fleet.v1.PoolProbe.release:type_name -> pyserve.fleet.v1.Release
+	73,  // 64: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
+	74,  // 65: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
+	71,  // 66: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	47,  // 67: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	70,  // 68: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	64,  // 69: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	60,  // 70: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	83,  // 71: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	67,  // 72: pyserve.fleet.v1.Answer.endpoint_traffic:type_name -> pyserve.fleet.v1.EndpointTraffic
+	57,  // 73: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	55,  // 74: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	52,  // 75: pyserve.fleet.v1.Answer.unreachable:type_name -> pyserve.fleet.v1.UnreachablePools
+	77,  // 76: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	56,  // 77: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	56,  // 78: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	2,   // 79: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
+	58,  // 80: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	58,  // 81: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	58,  // 82: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	76,  // 83: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	77,  // 84: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	59,  // 85: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	77,  // 86: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	61,  // 87: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	47,  // 88: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	47,  // 89: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	62,  // 90: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	76,  // 91: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	76,  // 92: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	77,  // 93: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	77,  // 94: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	70,  // 95: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	68,  // 96: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	65,  // 97: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	66,  // 98: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	68,  // 99: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	68,  // 100: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	66,  // 101: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
+	68,  // 102: pyserve.fleet.v1.EndpointTraffic.queried:type_name -> pyserve.fleet.v1.Counts
+	68,  // 103: pyserve.fleet.v1.EndpointTraffic.others:type_name -> pyserve.fleet.v1.Counts
+	3,   // 104: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	77,  // 105: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	6,   // 106: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	8,   // 107: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	10,  // 108: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	16,  // 109: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	13,  // 110: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	4,   // 111: pyserve.fleet.v1.Fleet.CheckNode:input_type -> pyserve.fleet.v1.CheckNodeRequest
+	7,   // 112: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	9,   // 113: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	11,  // 114: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	17,  // 115: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	14,  // 116: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	5,   // 117: pyserve.fleet.v1.Fleet.CheckNode:output_type -> pyserve.fleet.v1.CheckNodeResponse
+	112, // [112:118] is the sub-list for method output_type
+	106, // [106:112] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }
@@ -6419,15 +6498,15 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 		(*ToNode_Endpoints)(nil),
 		(*ToNode_Issued)(nil),
 	}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[59].OneofWrappers = []any{}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[63].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[60].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[64].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_fleet_v1_fleet_proto_rawDesc), len(file_pyserve_fleet_v1_fleet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   70,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1358,9 +1358,11 @@ type Problem struct {
 	// The line number, starting at 1, or zero if there is none.
 	Line uint32 `protobuf:"varint,1,opt,name=line,proto3" json:"line,omitempty"`
 	// "server.reverse_proxy[2].port".
-	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	Warning       bool   `protobuf:"varint,4,opt,name=warning,proto3" json:"warning,omitempty"`
+	Path    string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	Warning bool   `protobuf:"varint,4,opt,name=warning,proto3" json:"warning,omitempty"`
+	// Set for a warning that the change lets in requests which were kept out.
+	Opens         *Opening `protobuf:"bytes,5,opt,name=opens,proto3" json:"opens,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1423,6 +1425,67 @@ func (x *Problem) GetWarning() bool {
 	return false
 }
 
+func (x *Problem) GetOpens() *Opening {
+	if x != nil {
+		return x.Opens
+	}
+	return nil
+}
+
+// Opening is a route that admits more requests after a change.
+type Opening struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Route string                 `protobuf:"bytes,1,opt,name=route,proto3" json:"route,omitempty"`
+	// Such as "auth removed".
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Opening) Reset() {
+	*x = Opening{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Opening) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Opening) ProtoMessage() {}
+
+func (x *Opening) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Opening.ProtoReflect.Descriptor instead.
+func (*Opening) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Opening) GetRoute() string {
+	if x != nil {
+		return x.Route
+	}
+	return ""
+}
+
+func (x *Opening) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // Change is an object that the config creates, changes or removes.
 type Change struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1440,7 +1503,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1452,7 +1515,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1465,7 +1528,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Change) GetAction() ChangeAction {
@@ -1515,7 +1578,7 @@ type NodeProgress struct {
 
 func (x *NodeProgress) Reset() {
 	*x = NodeProgress{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1590,7 @@ func (x *NodeProgress) String() string {
 func (*NodeProgress) ProtoMessage() {}
 
 func (x *NodeProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1603,7 @@ func (x *NodeProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProgress.ProtoReflect.Descriptor instead.
 func (*NodeProgress) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NodeProgress) GetName() string {
@@ -1582,7 +1645,7 @@ type ApplyResult struct {
 
 func (x *ApplyResult) Reset() {
 	*x = ApplyResult{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1657,7 @@ func (x *ApplyResult) String() string {
 func (*ApplyResult) ProtoMessage() {}
 
 func (x *ApplyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1670,7 @@ func (x *ApplyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResult.ProtoReflect.Descriptor instead.
 func (*ApplyResult) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ApplyResult) GetOutcome() ApplyOutcome {
@@ -1663,7 +1726,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1738,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1751,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DiffRequest) GetPart() *FilePart {
@@ -1717,7 +1780,7 @@ type DiffResponse struct {
 
 func (x *DiffResponse) Reset() {
 	*x = DiffResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1792,7 @@ func (x *DiffResponse) String() string {
 func (*DiffResponse) ProtoMessage() {}
 
 func (x *DiffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1805,7 @@ func (x *DiffResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffResponse.ProtoReflect.Descriptor instead.
 func (*DiffResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DiffResponse) GetProblems() []*Problem {
@@ -1777,7 +1840,7 @@ type DiffRevisionsRequest struct {
 
 func (x *DiffRevisionsRequest) Reset() {
 	*x = DiffRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1789,7 +1852,7 @@ func (x *DiffRevisionsRequest) String() string {
 func (*DiffRevisionsRequest) ProtoMessage() {}
 
 func (x *DiffRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1802,7 +1865,7 @@ func (x *DiffRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*DiffRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DiffRevisionsRequest) GetFrom() uint64 {
@@ -1828,7 +1891,7 @@ type DiffRevisionsResponse struct {
 
 func (x *DiffRevisionsResponse) Reset() {
 	*x = DiffRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +1903,7 @@ func (x *DiffRevisionsResponse) String() string {
 func (*DiffRevisionsResponse) ProtoMessage() {}
 
 func (x *DiffRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +1916,7 @@ func (x *DiffRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*DiffRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DiffRevisionsResponse) GetChanges() []*Change {
@@ -1871,7 +1934,7 @@ type GetApplyRequest struct {
 
 func (x *GetApplyRequest) Reset() {
 	*x = GetApplyRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +1946,7 @@ func (x *GetApplyRequest) String() string {
 func (*GetApplyRequest) ProtoMessage() {}
 
 func (x *GetApplyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +1959,7 @@ func (x *GetApplyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetApplyRequest.ProtoReflect.Descriptor instead.
 func (*GetApplyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
 type GetApplyResponse struct {
@@ -1909,7 +1972,7 @@ type GetApplyResponse struct {
 
 func (x *GetApplyResponse) Reset() {
 	*x = GetApplyResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +1984,7 @@ func (x *GetApplyResponse) String() string {
 func (*GetApplyResponse) ProtoMessage() {}
 
 func (x *GetApplyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +1997,7 @@ func (x *GetApplyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetApplyResponse.ProtoReflect.Descriptor instead.
 func (*GetApplyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetApplyResponse) GetApply() *ApplyProgress {
@@ -1967,7 +2030,7 @@ type ApplyProgress struct {
 
 func (x *ApplyProgress) Reset() {
 	*x = ApplyProgress{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1979,7 +2042,7 @@ func (x *ApplyProgress) String() string {
 func (*ApplyProgress) ProtoMessage() {}
 
 func (x *ApplyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1992,7 +2055,7 @@ func (x *ApplyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyProgress.ProtoReflect.Descriptor instead.
 func (*ApplyProgress) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ApplyProgress) GetRevision() uint64 {
@@ -2073,7 +2136,7 @@ type GetClusterRequest struct {
 
 func (x *GetClusterRequest) Reset() {
 	*x = GetClusterRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2148,7 @@ func (x *GetClusterRequest) String() string {
 func (*GetClusterRequest) ProtoMessage() {}
 
 func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2161,7 @@ func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
 }
 
 type GetClusterResponse struct {
@@ -2111,7 +2174,7 @@ type GetClusterResponse struct {
 
 func (x *GetClusterResponse) Reset() {
 	*x = GetClusterResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2123,7 +2186,7 @@ func (x *GetClusterResponse) String() string {
 func (*GetClusterResponse) ProtoMessage() {}
 
 func (x *GetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2136,7 +2199,7 @@ func (x *GetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetClusterResponse) GetName() string {
@@ -2155,7 +2218,7 @@ type RenameClusterRequest struct {
 
 func (x *RenameClusterRequest) Reset() {
 	*x = RenameClusterRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2167,7 +2230,7 @@ func (x *RenameClusterRequest) String() string {
 func (*RenameClusterRequest) ProtoMessage() {}
 
 func (x *RenameClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2180,7 +2243,7 @@ func (x *RenameClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameClusterRequest.ProtoReflect.Descriptor instead.
 func (*RenameClusterRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RenameClusterRequest) GetName() string {
@@ -2198,7 +2261,7 @@ type RenameClusterResponse struct {
 
 func (x *RenameClusterResponse) Reset() {
 	*x = RenameClusterResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2273,7 @@ func (x *RenameClusterResponse) String() string {
 func (*RenameClusterResponse) ProtoMessage() {}
 
 func (x *RenameClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2286,7 @@ func (x *RenameClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameClusterResponse.ProtoReflect.Descriptor instead.
 func (*RenameClusterResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 type GetStatusRequest struct {
@@ -2236,7 +2299,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2248,7 +2311,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2261,7 +2324,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetStatusRequest) GetAll() bool {
@@ -2294,7 +2357,7 @@ type GetStatusResponse struct {
 
 func (x *GetStatusResponse) Reset() {
 	*x = GetStatusResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2306,7 +2369,7 @@ func (x *GetStatusResponse) String() string {
 func (*GetStatusResponse) ProtoMessage() {}
 
 func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2319,7 +2382,7 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetStatusResponse) GetStaleNames() []*v1.StaleName {
@@ -2412,7 +2475,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2424,7 +2487,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2437,7 +2500,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -2534,7 +2597,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +2609,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +2622,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetConfigRequest) GetRevision() uint64 {
@@ -2580,7 +2643,7 @@ type GetConfigResponse struct {
 
 func (x *GetConfigResponse) Reset() {
 	*x = GetConfigResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2592,7 +2655,7 @@ func (x *GetConfigResponse) String() string {
 func (*GetConfigResponse) ProtoMessage() {}
 
 func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2605,7 +2668,7 @@ func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetConfigResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetConfigResponse) GetRevision() uint64 {
@@ -2637,7 +2700,7 @@ type ListRoutesRequest struct {
 
 func (x *ListRoutesRequest) Reset() {
 	*x = ListRoutesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2712,7 @@ func (x *ListRoutesRequest) String() string {
 func (*ListRoutesRequest) ProtoMessage() {}
 
 func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2725,7 @@ func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 type ListRoutesResponse struct {
@@ -2674,7 +2737,7 @@ type ListRoutesResponse struct {
 
 func (x *ListRoutesResponse) Reset() {
 	*x = ListRoutesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2686,7 +2749,7 @@ func (x *ListRoutesResponse) String() string {
 func (*ListRoutesResponse) ProtoMessage() {}
 
 func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2699,7 +2762,7 @@ func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListRoutesResponse) GetRoutes() []*RouteSummary {
@@ -2737,7 +2800,7 @@ type RouteSummary struct {
 
 func (x *RouteSummary) Reset() {
 	*x = RouteSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2812,7 @@ func (x *RouteSummary) String() string {
 func (*RouteSummary) ProtoMessage() {}
 
 func (x *RouteSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2825,7 @@ func (x *RouteSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteSummary.ProtoReflect.Descriptor instead.
 func (*RouteSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RouteSummary) GetName() string {
@@ -2864,7 +2927,7 @@ type ListBackendsRequest struct {
 
 func (x *ListBackendsRequest) Reset() {
 	*x = ListBackendsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +2939,7 @@ func (x *ListBackendsRequest) String() string {
 func (*ListBackendsRequest) ProtoMessage() {}
 
 func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +2952,7 @@ func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackendsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 type ListBackendsResponse struct {
@@ -2901,7 +2964,7 @@ type ListBackendsResponse struct {
 
 func (x *ListBackendsResponse) Reset() {
 	*x = ListBackendsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +2976,7 @@ func (x *ListBackendsResponse) String() string {
 func (*ListBackendsResponse) ProtoMessage() {}
 
 func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +2989,7 @@ func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackendsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListBackendsResponse) GetBackends() []*BackendSummary {
@@ -2960,7 +3023,7 @@ type BackendSummary struct {
 
 func (x *BackendSummary) Reset() {
 	*x = BackendSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2972,7 +3035,7 @@ func (x *BackendSummary) String() string {
 func (*BackendSummary) ProtoMessage() {}
 
 func (x *BackendSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2985,7 +3048,7 @@ func (x *BackendSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendSummary.ProtoReflect.Descriptor instead.
 func (*BackendSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *BackendSummary) GetRoute() string {
@@ -3078,7 +3141,7 @@ type EndpointSummary struct {
 
 func (x *EndpointSummary) Reset() {
 	*x = EndpointSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3090,7 +3153,7 @@ func (x *EndpointSummary) String() string {
 func (*EndpointSummary) ProtoMessage() {}
 
 func (x *EndpointSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3103,7 +3166,7 @@ func (x *EndpointSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointSummary.ProtoReflect.Descriptor instead.
 func (*EndpointSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *EndpointSummary) GetAddress() string {
@@ -3170,7 +3233,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3182,7 +3245,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3195,7 +3258,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 type ListCertificatesResponse struct {
@@ -3207,7 +3270,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3219,7 +3282,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3232,7 +3295,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*CertificateSummary {
@@ -3252,7 +3315,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3327,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3340,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RenewCertificateRequest) GetName() string {
@@ -3295,7 +3358,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3307,7 +3370,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3320,7 +3383,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 type CertificateSummary struct {
@@ -3347,7 +3410,7 @@ type CertificateSummary struct {
 
 func (x *CertificateSummary) Reset() {
 	*x = CertificateSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3422,7 @@ func (x *CertificateSummary) String() string {
 func (*CertificateSummary) ProtoMessage() {}
 
 func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3435,7 @@ func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateSummary.ProtoReflect.Descriptor instead.
 func (*CertificateSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CertificateSummary) GetNames() []string {
@@ -3448,7 +3511,7 @@ type ListControlsRequest struct {
 
 func (x *ListControlsRequest) Reset() {
 	*x = ListControlsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3523,7 @@ func (x *ListControlsRequest) String() string {
 func (*ListControlsRequest) ProtoMessage() {}
 
 func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3536,7 @@ func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsRequest.ProtoReflect.Descriptor instead.
 func (*ListControlsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListControlsRequest) GetLocal() bool {
@@ -3492,7 +3555,7 @@ type ListControlsResponse struct {
 
 func (x *ListControlsResponse) Reset() {
 	*x = ListControlsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3504,7 +3567,7 @@ func (x *ListControlsResponse) String() string {
 func (*ListControlsResponse) ProtoMessage() {}
 
 func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3517,7 +3580,7 @@ func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsResponse.ProtoReflect.Descriptor instead.
 func (*ListControlsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListControlsResponse) GetControls() []*ControlSummary {
@@ -3553,7 +3616,7 @@ type ControlSummary struct {
 
 func (x *ControlSummary) Reset() {
 	*x = ControlSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +3628,7 @@ func (x *ControlSummary) String() string {
 func (*ControlSummary) ProtoMessage() {}
 
 func (x *ControlSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +3641,7 @@ func (x *ControlSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlSummary.ProtoReflect.Descriptor instead.
 func (*ControlSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ControlSummary) GetName() string {
@@ -3660,7 +3723,7 @@ type RemoveControlRequest struct {
 
 func (x *RemoveControlRequest) Reset() {
 	*x = RemoveControlRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3672,7 +3735,7 @@ func (x *RemoveControlRequest) String() string {
 func (*RemoveControlRequest) ProtoMessage() {}
 
 func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3685,7 +3748,7 @@ func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlRequest.ProtoReflect.Descriptor instead.
 func (*RemoveControlRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RemoveControlRequest) GetName() string {
@@ -3707,7 +3770,7 @@ type RemoveControlResponse struct {
 
 func (x *RemoveControlResponse) Reset() {
 	*x = RemoveControlResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3719,7 +3782,7 @@ func (x *RemoveControlResponse) String() string {
 func (*RemoveControlResponse) ProtoMessage() {}
 
 func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3732,7 +3795,7 @@ func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlResponse.ProtoReflect.Descriptor instead.
 func (*RemoveControlResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RemoveControlResponse) GetTokens() []string {
@@ -3759,7 +3822,7 @@ type ListRevisionsRequest struct {
 
 func (x *ListRevisionsRequest) Reset() {
 	*x = ListRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3771,7 +3834,7 @@ func (x *ListRevisionsRequest) String() string {
 func (*ListRevisionsRequest) ProtoMessage() {}
 
 func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3784,7 +3847,7 @@ func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListRevisionsRequest) GetLimit() uint32 {
@@ -3806,7 +3869,7 @@ type ListRevisionsResponse struct {
 
 func (x *ListRevisionsResponse) Reset() {
 	*x = ListRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3818,7 +3881,7 @@ func (x *ListRevisionsResponse) String() string {
 func (*ListRevisionsResponse) ProtoMessage() {}
 
 func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3831,7 +3894,7 @@ func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListRevisionsResponse) GetRevisions() []*RevisionSummary {
@@ -3861,7 +3924,7 @@ type RolledBackRevision struct {
 
 func (x *RolledBackRevision) Reset() {
 	*x = RolledBackRevision{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +3936,7 @@ func (x *RolledBackRevision) String() string {
 func (*RolledBackRevision) ProtoMessage() {}
 
 func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +3949,7 @@ func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBackRevision.ProtoReflect.Descriptor instead.
 func (*RolledBackRevision) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RolledBackRevision) GetRevision() *RevisionSummary {
@@ -3933,7 +3996,7 @@ type RevisionSummary struct {
 
 func (x *RevisionSummary) Reset() {
 	*x = RevisionSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3945,7 +4008,7 @@ func (x *RevisionSummary) String() string {
 func (*RevisionSummary) ProtoMessage() {}
 
 func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3958,7 +4021,7 @@ func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionSummary.ProtoReflect.Descriptor instead.
 func (*RevisionSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RevisionSummary) GetRevision() uint64 {
@@ -4042,7 +4105,7 @@ type RollbackRequest struct {
 
 func (x *RollbackRequest) Reset() {
 	*x = RollbackRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4117,7 @@ func (x *RollbackRequest) String() string {
 func (*RollbackRequest) ProtoMessage() {}
 
 func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4130,7 @@ func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
 func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RollbackRequest) GetRevision() uint64 {
@@ -4099,7 +4162,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4111,7 +4174,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4124,7 +4187,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ExplainRequest) GetMethod() string {
@@ -4181,7 +4244,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4193,7 +4256,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4206,7 +4269,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ExplainResponse) GetRoute() string {
@@ -4293,7 +4356,7 @@ type ExplainedForward struct {
 
 func (x *ExplainedForward) Reset() {
 	*x = ExplainedForward{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4305,7 +4368,7 @@ func (x *ExplainedForward) String() string {
 func (*ExplainedForward) ProtoMessage() {}
 
 func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4318,7 +4381,7 @@ func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedForward.ProtoReflect.Descriptor instead.
 func (*ExplainedForward) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ExplainedForward) GetMethod() string {
@@ -4361,7 +4424,7 @@ type ExplainedBackend struct {
 
 func (x *ExplainedBackend) Reset() {
 	*x = ExplainedBackend{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4373,7 +4436,7 @@ func (x *ExplainedBackend) String() string {
 func (*ExplainedBackend) ProtoMessage() {}
 
 func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4386,7 +4449,7 @@ func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedBackend.ProtoReflect.Descriptor instead.
 func (*ExplainedBackend) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ExplainedBackend) GetAddress() string {
@@ -4422,7 +4485,7 @@ type ListFailuresRequest struct {
 
 func (x *ListFailuresRequest) Reset() {
 	*x = ListFailuresRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4497,7 @@ func (x *ListFailuresRequest) String() string {
 func (*ListFailuresRequest) ProtoMessage() {}
 
 func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4510,7 @@ func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresRequest.ProtoReflect.Descriptor instead.
 func (*ListFailuresRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListFailuresRequest) GetLimit() uint32 {
@@ -4477,7 +4540,7 @@ type ListFailuresResponse struct {
 
 func (x *ListFailuresResponse) Reset() {
 	*x = ListFailuresResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4489,7 +4552,7 @@ func (x *ListFailuresResponse) String() string {
 func (*ListFailuresResponse) ProtoMessage() {}
 
 func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4502,7 +4565,7 @@ func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresResponse.ProtoReflect.Descriptor instead.
 func (*ListFailuresResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListFailuresResponse) GetFailed() []*ListedFailure {
@@ -4530,7 +4593,7 @@ type ListedFailure struct {
 
 func (x *ListedFailure) Reset() {
 	*x = ListedFailure{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4542,7 +4605,7 @@ func (x *ListedFailure) String() string {
 func (*ListedFailure) ProtoMessage() {}
 
 func (x *ListedFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4555,7 +4618,7 @@ func (x *ListedFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedFailure.ProtoReflect.Descriptor instead.
 func (*ListedFailure) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListedFailure) GetNode() string {
@@ -4584,7 +4647,7 @@ type ListSamplesRequest struct {
 
 func (x *ListSamplesRequest) Reset() {
 	*x = ListSamplesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4596,7 +4659,7 @@ func (x *ListSamplesRequest) String() string {
 func (*ListSamplesRequest) ProtoMessage() {}
 
 func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4609,7 +4672,7 @@ func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesRequest.ProtoReflect.Descriptor instead.
 func (*ListSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListSamplesRequest) GetRoutes() uint32 {
@@ -4635,7 +4698,7 @@ type ListSamplesResponse struct {
 
 func (x *ListSamplesResponse) Reset() {
 	*x = ListSamplesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4647,7 +4710,7 @@ func (x *ListSamplesResponse) String() string {
 func (*ListSamplesResponse) ProtoMessage() {}
 
 func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4660,7 +4723,7 @@ func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesResponse.ProtoReflect.Descriptor instead.
 func (*ListSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListSamplesResponse) GetNodes() []*NodeSample {
@@ -4682,7 +4745,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4694,7 +4757,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4707,7 +4770,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *NodeSample) GetNode() string {
@@ -4748,7 +4811,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +4823,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +4836,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DrainRequest) GetNode() string {
@@ -4829,7 +4892,7 @@ type DrainEvent struct {
 
 func (x *DrainEvent) Reset() {
 	*x = DrainEvent{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +4904,7 @@ func (x *DrainEvent) String() string {
 func (*DrainEvent) ProtoMessage() {}
 
 func (x *DrainEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +4917,7 @@ func (x *DrainEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainEvent.ProtoReflect.Descriptor instead.
 func (*DrainEvent) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DrainEvent) GetWaitingFor() []string {
@@ -4901,7 +4964,7 @@ type UndrainRequest struct {
 
 func (x *UndrainRequest) Reset() {
 	*x = UndrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4913,7 +4976,7 @@ func (x *UndrainRequest) String() string {
 func (*UndrainRequest) ProtoMessage() {}
 
 func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4926,7 +4989,7 @@ func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainRequest.ProtoReflect.Descriptor instead.
 func (*UndrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *UndrainRequest) GetNode() string {
@@ -4944,7 +5007,7 @@ type UndrainResponse struct {
 
 func (x *UndrainResponse) Reset() {
 	*x = UndrainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5019,7 @@ func (x *UndrainResponse) String() string {
 func (*UndrainResponse) ProtoMessage() {}
 
 func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5032,7 @@ func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainResponse.ProtoReflect.Descriptor instead.
 func (*UndrainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 type ExplainBackendRequest struct {
@@ -4984,7 +5047,7 @@ type ExplainBackendRequest struct {
 
 func (x *ExplainBackendRequest) Reset() {
 	*x = ExplainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4996,7 +5059,7 @@ func (x *ExplainBackendRequest) String() string {
 func (*ExplainBackendRequest) ProtoMessage() {}
 
 func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5009,7 +5072,7 @@ func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendRequest.ProtoReflect.Descriptor instead.
 func (*ExplainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ExplainBackendRequest) GetAddress() string {
@@ -5039,7 +5102,7 @@ type ExplainBackendResponse struct {
 
 func (x *ExplainBackendResponse) Reset() {
 	*x = ExplainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5051,7 +5114,7 @@ func (x *ExplainBackendResponse) String() string {
 func (*ExplainBackendResponse) ProtoMessage() {}
 
 func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5064,7 +5127,7 @@ func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendResponse.ProtoReflect.Descriptor instead.
 func (*ExplainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ExplainBackendResponse) GetNode() string {
@@ -5098,7 +5161,7 @@ type FindFilesRequest struct {
 
 func (x *FindFilesRequest) Reset() {
 	*x = FindFilesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5110,7 +5173,7 @@ func (x *FindFilesRequest) String() string {
 func (*FindFilesRequest) ProtoMessage() {}
 
 func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5123,7 +5186,7 @@ func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesRequest.ProtoReflect.Descriptor instead.
 func (*FindFilesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *FindFilesRequest) GetNames() []string {
@@ -5143,7 +5206,7 @@ type FindFilesResponse struct {
 
 func (x *FindFilesResponse) Reset() {
 	*x = FindFilesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5218,7 @@ func (x *FindFilesResponse) String() string {
 func (*FindFilesResponse) ProtoMessage() {}
 
 func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5231,7 @@ func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesResponse.ProtoReflect.Descriptor instead.
 func (*FindFilesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *FindFilesResponse) GetNames() []string {
@@ -5190,7 +5253,7 @@ type WatchEventsRequest struct {
 
 func (x *WatchEventsRequest) Reset() {
 	*x = WatchEventsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5202,7 +5265,7 @@ func (x *WatchEventsRequest) String() string {
 func (*WatchEventsRequest) ProtoMessage() {}
 
 func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5215,7 +5278,7 @@ func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsRequest.ProtoReflect.Descriptor instead.
 func (*WatchEventsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WatchEventsRequest) GetLimit() uint32 {
@@ -5244,7 +5307,7 @@ type WatchEventsResponse struct {
 
 func (x *WatchEventsResponse) Reset() {
 	*x = WatchEventsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5256,7 +5319,7 @@ func (x *WatchEventsResponse) String() string {
 func (*WatchEventsResponse) ProtoMessage() {}
 
 func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5269,7 +5332,7 @@ func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsResponse.ProtoReflect.Descriptor instead.
 func (*WatchEventsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WatchEventsResponse) GetEvents() []*Event {
@@ -5304,7 +5367,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +5379,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +5392,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Event) GetSequence() uint64 {
@@ -5388,7 +5451,7 @@ type DrainBackendRequest struct {
 
 func (x *DrainBackendRequest) Reset() {
 	*x = DrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5400,7 +5463,7 @@ func (x *DrainBackendRequest) String() string {
 func (*DrainBackendRequest) ProtoMessage() {}
 
 func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5413,7 +5476,7 @@ func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*DrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DrainBackendRequest) GetAddress() string {
@@ -5446,7 +5509,7 @@ type DrainBackendResponse struct {
 
 func (x *DrainBackendResponse) Reset() {
 	*x = DrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5458,7 +5521,7 @@ func (x *DrainBackendResponse) String() string {
 func (*DrainBackendResponse) ProtoMessage() {}
 
 func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5471,7 +5534,7 @@ func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*DrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DrainBackendResponse) GetDelivery() *Delivery {
@@ -5490,7 +5553,7 @@ type UndrainBackendRequest struct {
 
 func (x *UndrainBackendRequest) Reset() {
 	*x = UndrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5502,7 +5565,7 @@ func (x *UndrainBackendRequest) String() string {
 func (*UndrainBackendRequest) ProtoMessage() {}
 
 func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5515,7 +5578,7 @@ func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*UndrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *UndrainBackendRequest) GetAddress() string {
@@ -5534,7 +5597,7 @@ type UndrainBackendResponse struct {
 
 func (x *UndrainBackendResponse) Reset() {
 	*x = UndrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5546,7 +5609,7 @@ func (x *UndrainBackendResponse) String() string {
 func (*UndrainBackendResponse) ProtoMessage() {}
 
 func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5559,7 +5622,7 @@ func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*UndrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *UndrainBackendResponse) GetDelivery() *Delivery {
@@ -5586,7 +5649,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5598,7 +5661,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5611,7 +5674,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Delivery) GetNodes() uint32 {
@@ -5656,7 +5719,7 @@ type ChangeMembersResponse struct {
 
 func (x *ChangeMembersResponse) Reset() {
 	*x = ChangeMembersResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5731,7 @@ func (x *ChangeMembersResponse) String() string {
 func (*ChangeMembersResponse) ProtoMessage() {}
 
 func (x *ChangeMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5744,7 @@ func (x *ChangeMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembersResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMembersResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ChangeMembersResponse) GetDelivery() *Delivery {
@@ -5726,7 +5789,7 @@ type DeployEvent struct {
 
 func (x *DeployEvent) Reset() {
 	*x = DeployEvent{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5738,7 +5801,7 @@ func (x *DeployEvent) String() string {
 func (*DeployEvent) ProtoMessage() {}
 
 func (x *DeployEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5751,7 +5814,7 @@ func (x *DeployEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployEvent.ProtoReflect.Descriptor instead.
 func (*DeployEvent) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DeployEvent) GetProgress() string {
@@ -5790,7 +5853,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5802,7 +5865,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5815,7 +5878,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{83}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PurgeResponse) GetDelivery() *Delivery {
@@ -5860,7 +5923,7 @@ type BeginMaintenanceRequest struct {
 
 func (x *BeginMaintenanceRequest) Reset() {
 	*x = BeginMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +5935,7 @@ func (x *BeginMaintenanceRequest) String() string {
 func (*BeginMaintenanceRequest) ProtoMessage() {}
 
 func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +5948,7 @@ func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{84}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BeginMaintenanceRequest) GetRoute() string {
@@ -5919,7 +5982,7 @@ type BeginMaintenanceResponse struct {
 
 func (x *BeginMaintenanceResponse) Reset() {
 	*x = BeginMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5931,7 +5994,7 @@ func (x *BeginMaintenanceResponse) String() string {
 func (*BeginMaintenanceResponse) ProtoMessage() {}
 
 func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5944,7 +6007,7 @@ func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{85}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BeginMaintenanceResponse) GetDelivery() *Delivery {
@@ -5970,7 +6033,7 @@ type EndMaintenanceRequest struct {
 
 func (x *EndMaintenanceRequest) Reset() {
 	*x = EndMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5982,7 +6045,7 @@ func (x *EndMaintenanceRequest) String() string {
 func (*EndMaintenanceRequest) ProtoMessage() {}
 
 func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5995,7 +6058,7 @@ func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{86}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *EndMaintenanceRequest) GetRoute() string {
@@ -6014,7 +6077,7 @@ type EndMaintenanceResponse struct {
 
 func (x *EndMaintenanceResponse) Reset() {
 	*x = EndMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6026,7 +6089,7 @@ func (x *EndMaintenanceResponse) String() string {
 func (*EndMaintenanceResponse) ProtoMessage() {}
 
 func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6039,7 +6102,7 @@ func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{87}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *EndMaintenanceResponse) GetDelivery() *Delivery {
@@ -6057,7 +6120,7 @@ type ListMaintenanceRequest struct {
 
 func (x *ListMaintenanceRequest) Reset() {
 	*x = ListMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6069,7 +6132,7 @@ func (x *ListMaintenanceRequest) String() string {
 func (*ListMaintenanceRequest) ProtoMessage() {}
 
 func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6082,7 +6145,7 @@ func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{88}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{89}
 }
 
 type ListMaintenanceResponse struct {
@@ -6095,7 +6158,7 @@ type ListMaintenanceResponse struct {
 
 func (x *ListMaintenanceResponse) Reset() {
 	*x = ListMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6107,7 +6170,7 @@ func (x *ListMaintenanceResponse) String() string {
 func (*ListMaintenanceResponse) ProtoMessage() {}
 
 func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6120,7 +6183,7 @@ func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{89}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListMaintenanceResponse) GetRoutes() []*v1.Maintenance {
@@ -6140,7 +6203,7 @@ type ExplainFailureRequest struct {
 
 func (x *ExplainFailureRequest) Reset() {
 	*x = ExplainFailureRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6152,7 +6215,7 @@ func (x *ExplainFailureRequest) String() string {
 func (*ExplainFailureRequest) ProtoMessage() {}
 
 func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6165,7 +6228,7 @@ func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureRequest.ProtoReflect.Descriptor instead.
 func (*ExplainFailureRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{90}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ExplainFailureRequest) GetRequestId() string {
@@ -6186,7 +6249,7 @@ type ExplainFailureResponse struct {
 
 func (x *ExplainFailureResponse) Reset() {
 	*x = ExplainFailureResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6198,7 +6261,7 @@ func (x *ExplainFailureResponse) String() string {
 func (*ExplainFailureResponse) ProtoMessage() {}
 
 func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6211,7 +6274,7 @@ func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureResponse.ProtoReflect.Descriptor instead.
 func (*ExplainFailureResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{91}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ExplainFailureResponse) GetNode() string {
@@ -6305,12 +6368,16 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asampled\x18\x02 \x01(\x04R\asampled\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\bR\x03off\x12\x18\n" +
-	"\afailure\x18\x04 \x01(\tR\afailure\"e\n" +
+	"\afailure\x18\x04 \x01(\tR\afailure\"\x99\x01\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04line\x18\x01 \x01(\rR\x04line\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x18\n" +
-	"\awarning\x18\x04 \x01(\bR\awarning\"\xa1\x01\n" +
+	"\awarning\x18\x04 \x01(\bR\awarning\x122\n" +
+	"\x05opens\x18\x05 \x01(\v2\x1c.pyserve.operator.v1.OpeningR\x05opens\"7\n" +
+	"\aOpening\x12\x14\n" +
+	"\x05route\x18\x01 \x01(\tR\x05route\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xa1\x01\n" +
 	"\x06Change\x129\n" +
 	"\x06action\x18\x01 \x01(\x0e2!.pyserve.operator.v1.ChangeActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
@@ -6745,7 +6812,7 @@ func file_pyserve_operator_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
+var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(RolloutStrategy)(0),              // 0: pyserve.operator.v1.RolloutStrategy
 	(RolloutAction)(0),                // 1: pyserve.operator.v1.RolloutAction
@@ -6766,125 +6833,126 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*BackendShare)(nil),              // 16: pyserve.operator.v1.BackendShare
 	(*NodeReplay)(nil),                // 17: pyserve.operator.v1.NodeReplay
 	(*Problem)(nil),                   // 18: pyserve.operator.v1.Problem
-	(*Change)(nil),                    // 19: pyserve.operator.v1.Change
-	(*NodeProgress)(nil),              // 20: pyserve.operator.v1.NodeProgress
-	(*ApplyResult)(nil),               // 21: pyserve.operator.v1.ApplyResult
-	(*DiffRequest)(nil),               // 22: pyserve.operator.v1.DiffRequest
-	(*DiffResponse)(nil),              // 23: pyserve.operator.v1.DiffResponse
-	(*DiffRevisionsRequest)(nil),      // 24: pyserve.operator.v1.DiffRevisionsRequest
-	(*DiffRevisionsResponse)(nil),     // 25: pyserve.operator.v1.DiffRevisionsResponse
-	(*GetApplyRequest)(nil),           // 26: pyserve.operator.v1.GetApplyRequest
-	(*GetApplyResponse)(nil),          // 27: pyserve.operator.v1.GetApplyResponse
-	(*ApplyProgress)(nil),             // 28: pyserve.operator.v1.ApplyProgress
-	(*GetClusterRequest)(nil),         // 29: pyserve.operator.v1.GetClusterRequest
-	(*GetClusterResponse)(nil),        // 30: pyserve.operator.v1.GetClusterResponse
-	(*RenameClusterRequest)(nil),      // 31: pyserve.operator.v1.RenameClusterRequest
-	(*RenameClusterResponse)(nil),     // 32: pyserve.operator.v1.RenameClusterResponse
-	(*GetStatusRequest)(nil),          // 33: pyserve.operator.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),         // 34: pyserve.operator.v1.GetStatusResponse
-	(*NodeStatus)(nil),                // 35: pyserve.operator.v1.NodeStatus
-	(*GetConfigRequest)(nil),          // 36: pyserve.operator.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),         // 37: pyserve.operator.v1.GetConfigResponse
-	(*ListRoutesRequest)(nil),         // 38: pyserve.operator.v1.ListRoutesRequest
-	(*ListRoutesResponse)(nil),        // 39: pyserve.operator.v1.ListRoutesResponse
-	(*RouteSummary)(nil),              // 40: pyserve.operator.v1.RouteSummary
-	(*ListBackendsRequest)(nil),       // 41: pyserve.operator.v1.ListBackendsRequest
-	(*ListBackendsResponse)(nil),      // 42: pyserve.operator.v1.ListBackendsResponse
-	(*BackendSummary)(nil),            // 43: pyserve.operator.v1.BackendSummary
-	(*EndpointSummary)(nil),           // 44: pyserve.operator.v1.EndpointSummary
-	(*ListCertificatesRequest)(nil),   // 45: pyserve.operator.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 46: pyserve.operator.v1.ListCertificatesResponse
-	(*RenewCertificateRequest)(nil),   // 47: pyserve.operator.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil),  // 48: pyserve.operator.v1.RenewCertificateResponse
-	(*CertificateSummary)(nil),        // 49: pyserve.operator.v1.CertificateSummary
-	(*ListControlsRequest)(nil),       // 50: pyserve.operator.v1.ListControlsRequest
-	(*ListControlsResponse)(nil),      // 51: pyserve.operator.v1.ListControlsResponse
-	(*ControlSummary)(nil),            // 52: pyserve.operator.v1.ControlSummary
-	(*RemoveControlRequest)(nil),      // 53: pyserve.operator.v1.RemoveControlRequest
-	(*RemoveControlResponse)(nil),     // 54: pyserve.operator.v1.RemoveControlResponse
-	(*ListRevisionsRequest)(nil),      // 55: pyserve.operator.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),     // 56: pyserve.operator.v1.ListRevisionsResponse
-	(*RolledBackRevision)(nil),        // 57: pyserve.operator.v1.RolledBackRevision
-	(*RevisionSummary)(nil),           // 58: pyserve.operator.v1.RevisionSummary
-	(*RollbackRequest)(nil),           // 59: pyserve.operator.v1.RollbackRequest
-	(*ExplainRequest)(nil),            // 60: pyserve.operator.v1.ExplainRequest
-	(*ExplainResponse)(nil),           // 61: pyserve.operator.v1.ExplainResponse
-	(*ExplainedForward)(nil),          // 62: pyserve.operator.v1.ExplainedForward
-	(*ExplainedBackend)(nil),          // 63: pyserve.operator.v1.ExplainedBackend
-	(*ListFailuresRequest)(nil),       // 64: pyserve.operator.v1.ListFailuresRequest
-	(*ListFailuresResponse)(nil),      // 65: pyserve.operator.v1.ListFailuresResponse
-	(*ListedFailure)(nil),             // 66: pyserve.operator.v1.ListedFailure
-	(*ListSamplesRequest)(nil),        // 67: pyserve.operator.v1.ListSamplesRequest
-	(*ListSamplesResponse)(nil),       // 68: pyserve.operator.v1.ListSamplesResponse
-	(*NodeSample)(nil),                // 69: pyserve.operator.v1.NodeSample
-	(*DrainRequest)(nil),              // 70: pyserve.operator.v1.DrainRequest
-	(*DrainEvent)(nil),                // 71: pyserve.operator.v1.DrainEvent
-	(*UndrainRequest)(nil),            // 72: pyserve.operator.v1.UndrainRequest
-	(*UndrainResponse)(nil),           // 73: pyserve.operator.v1.UndrainResponse
-	(*ExplainBackendRequest)(nil),     // 74: pyserve.operator.v1.ExplainBackendRequest
-	(*ExplainBackendResponse)(nil),    // 75: pyserve.operator.v1.ExplainBackendResponse
-	(*FindFilesRequest)(nil),          // 76: pyserve.operator.v1.FindFilesRequest
-	(*FindFilesResponse)(nil),         // 77: pyserve.operator.v1.FindFilesResponse
-	(*WatchEventsRequest)(nil),        // 78: pyserve.operator.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),       // 79: pyserve.operator.v1.WatchEventsResponse
-	(*Event)(nil),                     // 80: pyserve.operator.v1.Event
-	(*DrainBackendRequest)(nil),       // 81: pyserve.operator.v1.DrainBackendRequest
-	(*DrainBackendResponse)(nil),      // 82: pyserve.operator.v1.DrainBackendResponse
-	(*UndrainBackendRequest)(nil),     // 83: pyserve.operator.v1.UndrainBackendRequest
-	(*UndrainBackendResponse)(nil),    // 84: pyserve.operator.v1.UndrainBackendResponse
-	(*Delivery)(nil),                  // 85: pyserve.operator.v1.Delivery
-	(*ChangeMembersResponse)(nil),     // 86: pyserve.operator.v1.ChangeMembersResponse
-	(*DeployEvent)(nil),               // 87: pyserve.operator.v1.DeployEvent
-	(*PurgeResponse)(nil),             // 88: pyserve.operator.v1.PurgeResponse
-	(*BeginMaintenanceRequest)(nil),   // 89: pyserve.operator.v1.BeginMaintenanceRequest
-	(*BeginMaintenanceResponse)(nil),  // 90: pyserve.operator.v1.BeginMaintenanceResponse
-	(*EndMaintenanceRequest)(nil),     // 91: pyserve.operator.v1.EndMaintenanceRequest
-	(*EndMaintenanceResponse)(nil),    // 92: pyserve.operator.v1.EndMaintenanceResponse
-	(*ListMaintenanceRequest)(nil),    // 93: pyserve.operator.v1.ListMaintenanceRequest
-	(*ListMaintenanceResponse)(nil),   // 94: pyserve.operator.v1.ListMaintenanceResponse
-	(*ExplainFailureRequest)(nil),     // 95: pyserve.operator.v1.ExplainFailureRequest
-	(*ExplainFailureResponse)(nil),    // 96: pyserve.operator.v1.ExplainFailureResponse
-	nil,                               // 97: pyserve.operator.v1.BackendSummary.NodesEntry
-	nil,                               // 98: pyserve.operator.v1.EndpointSummary.NodesEntry
-	(*durationpb.Duration)(nil),       // 99: google.protobuf.Duration
-	(*v1.Replay)(nil),                 // 100: pyserve.fleet.v1.Replay
-	(*timestamppb.Timestamp)(nil),     // 101: google.protobuf.Timestamp
-	(*v1.StaleName)(nil),              // 102: pyserve.fleet.v1.StaleName
-	(*StaleSource)(nil),               // 103: pyserve.operator.v1.StaleSource
-	(*v1.ListenerStatus)(nil),         // 104: pyserve.fleet.v1.ListenerStatus
-	(*v1.FailedRequest)(nil),          // 105: pyserve.fleet.v1.FailedRequest
-	(*v1.Sample)(nil),                 // 106: pyserve.fleet.v1.Sample
-	(*v1.Evidence)(nil),               // 107: pyserve.fleet.v1.Evidence
-	(*DeploySummary)(nil),             // 108: pyserve.operator.v1.DeploySummary
-	(*v1.Maintenance)(nil),            // 109: pyserve.fleet.v1.Maintenance
-	(*ListProblemsRequest)(nil),       // 110: pyserve.operator.v1.ListProblemsRequest
-	(*GetTrafficRequest)(nil),         // 111: pyserve.operator.v1.GetTrafficRequest
-	(*GetTrafficHistoryRequest)(nil),  // 112: pyserve.operator.v1.GetTrafficHistoryRequest
-	(*GetRoutePoliciesRequest)(nil),   // 113: pyserve.operator.v1.GetRoutePoliciesRequest
-	(*ListServicesRequest)(nil),       // 114: pyserve.operator.v1.ListServicesRequest
-	(*AddMembersRequest)(nil),         // 115: pyserve.operator.v1.AddMembersRequest
-	(*RemoveMembersRequest)(nil),      // 116: pyserve.operator.v1.RemoveMembersRequest
-	(*ReplaceMembersRequest)(nil),     // 117: pyserve.operator.v1.ReplaceMembersRequest
-	(*DeployRequest)(nil),             // 118: pyserve.operator.v1.DeployRequest
-	(*ListDeploysRequest)(nil),        // 119: pyserve.operator.v1.ListDeploysRequest
-	(*PurgeRequest)(nil),              // 120: pyserve.operator.v1.PurgeRequest
-	(*CreateTeamRequest)(nil),         // 121: pyserve.operator.v1.CreateTeamRequest
-	(*UpdateTeamRequest)(nil),         // 122: pyserve.operator.v1.UpdateTeamRequest
-	(*DeleteTeamRequest)(nil),         // 123: pyserve.operator.v1.DeleteTeamRequest
-	(*ListTeamsRequest)(nil),          // 124: pyserve.operator.v1.ListTeamsRequest
-	(*ListProblemsResponse)(nil),      // 125: pyserve.operator.v1.ListProblemsResponse
-	(*GetTrafficResponse)(nil),        // 126: pyserve.operator.v1.GetTrafficResponse
-	(*GetTrafficHistoryResponse)(nil), // 127: pyserve.operator.v1.GetTrafficHistoryResponse
-	(*GetRoutePoliciesResponse)(nil),  // 128: pyserve.operator.v1.GetRoutePoliciesResponse
-	(*ListServicesResponse)(nil),      // 129: pyserve.operator.v1.ListServicesResponse
-	(*ListDeploysResponse)(nil),       // 130: pyserve.operator.v1.ListDeploysResponse
-	(*CreateTeamResponse)(nil),        // 131: pyserve.operator.v1.CreateTeamResponse
-	(*UpdateTeamResponse)(nil),        // 132: pyserve.operator.v1.UpdateTeamResponse
-	(*DeleteTeamResponse)(nil),        // 133: pyserve.operator.v1.DeleteTeamResponse
-	(*ListTeamsResponse)(nil),         // 134: pyserve.operator.v1.ListTeamsResponse
+	(*Opening)(nil),                   // 19: pyserve.operator.v1.Opening
+	(*Change)(nil),                    // 20: pyserve.operator.v1.Change
+	(*NodeProgress)(nil),              // 21: pyserve.operator.v1.NodeProgress
+	(*ApplyResult)(nil),               // 22: pyserve.operator.v1.ApplyResult
+	(*DiffRequest)(nil),               // 23: pyserve.operator.v1.DiffRequest
+	(*DiffResponse)(nil),              // 24: pyserve.operator.v1.DiffResponse
+	(*DiffRevisionsRequest)(nil),      // 25: pyserve.operator.v1.DiffRevisionsRequest
+	(*DiffRevisionsResponse)(nil),     // 26: pyserve.operator.v1.DiffRevisionsResponse
+	(*GetApplyRequest)(nil),           // 27: pyserve.operator.v1.GetApplyRequest
+	(*GetApplyResponse)(nil),          // 28: pyserve.operator.v1.GetApplyResponse
+	(*ApplyProgress)(nil),             // 29: pyserve.operator.v1.ApplyProgress
+	(*GetClusterRequest)(nil),         // 30: pyserve.operator.v1.GetClusterRequest
+	(*GetClusterResponse)(nil),        // 31: pyserve.operator.v1.GetClusterResponse
+	(*RenameClusterRequest)(nil),      // 32: pyserve.operator.v1.RenameClusterRequest
+	(*RenameClusterResponse)(nil),     // 33: pyserve.operator.v1.RenameClusterResponse
+	(*GetStatusRequest)(nil),          // 34: pyserve.operator.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),         // 35: pyserve.operator.v1.GetStatusResponse
+	(*NodeStatus)(nil),                // 36: pyserve.operator.v1.NodeStatus
+	(*GetConfigRequest)(nil),          // 37: pyserve.operator.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),         // 38: pyserve.operator.v1.GetConfigResponse
+	(*ListRoutesRequest)(nil),         // 39: pyserve.operator.v1.ListRoutesRequest
+	(*ListRoutesResponse)(nil),        // 40: pyserve.operator.v1.ListRoutesResponse
+	(*RouteSummary)(nil),              // 41: pyserve.operator.v1.RouteSummary
+	(*ListBackendsRequest)(nil),       // 42: pyserve.operator.v1.ListBackendsRequest
+	(*ListBackendsResponse)(nil),      // 43: pyserve.operator.v1.ListBackendsResponse
+	(*BackendSummary)(nil),            // 44: pyserve.operator.v1.BackendSummary
+	(*EndpointSummary)(nil),           // 45: pyserve.operator.v1.EndpointSummary
+	(*ListCertificatesRequest)(nil),   // 46: pyserve.operator.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 47: pyserve.operator.v1.ListCertificatesResponse
+	(*RenewCertificateRequest)(nil),   // 48: pyserve.operator.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),  // 49: pyserve.operator.v1.RenewCertificateResponse
+	(*CertificateSummary)(nil),        // 50: pyserve.operator.v1.CertificateSummary
+	(*ListControlsRequest)(nil),       // 51: pyserve.operator.v1.ListControlsRequest
+	(*ListControlsResponse)(nil),      // 52: pyserve.operator.v1.ListControlsResponse
+	(*ControlSummary)(nil),            // 53: pyserve.operator.v1.ControlSummary
+	(*RemoveControlRequest)(nil),      // 54: pyserve.operator.v1.RemoveControlRequest
+	(*RemoveControlResponse)(nil),     // 55: pyserve.operator.v1.RemoveControlResponse
+	(*ListRevisionsRequest)(nil),      // 56: pyserve.operator.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),     // 57: pyserve.operator.v1.ListRevisionsResponse
+	(*RolledBackRevision)(nil),        // 58: pyserve.operator.v1.RolledBackRevision
+	(*RevisionSummary)(nil),           // 59: pyserve.operator.v1.RevisionSummary
+	(*RollbackRequest)(nil),           // 60: pyserve.operator.v1.RollbackRequest
+	(*ExplainRequest)(nil),            // 61: pyserve.operator.v1.ExplainRequest
+	(*ExplainResponse)(nil),           // 62: pyserve.operator.v1.ExplainResponse
+	(*ExplainedForward)(nil),          // 63: pyserve.operator.v1.ExplainedForward
+	(*ExplainedBackend)(nil),          // 64: pyserve.operator.v1.ExplainedBackend
+	(*ListFailuresRequest)(nil),       // 65: pyserve.operator.v1.ListFailuresRequest
+	(*ListFailuresResponse)(nil),      // 66: pyserve.operator.v1.ListFailuresResponse
+	(*ListedFailure)(nil),             // 67: pyserve.operator.v1.ListedFailure
+	(*ListSamplesRequest)(nil),        // 68: pyserve.operator.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil),       // 69: pyserve.operator.v1.ListSamplesResponse
+	(*NodeSample)(nil),                // 70: pyserve.operator.v1.NodeSample
+	(*DrainRequest)(nil),              // 71: pyserve.operator.v1.DrainRequest
+	(*DrainEvent)(nil),                // 72: pyserve.operator.v1.DrainEvent
+	(*UndrainRequest)(nil),            // 73: pyserve.operator.v1.UndrainRequest
+	(*UndrainResponse)(nil),           // 74: pyserve.operator.v1.UndrainResponse
+	(*ExplainBackendRequest)(nil),     // 75: pyserve.operator.v1.ExplainBackendRequest
+	(*ExplainBackendResponse)(nil),    // 76: pyserve.operator.v1.ExplainBackendResponse
+	(*FindFilesRequest)(nil),          // 77: pyserve.operator.v1.FindFilesRequest
+	(*FindFilesResponse)(nil),         // 78: pyserve.operator.v1.FindFilesResponse
+	(*WatchEventsRequest)(nil),        // 79: pyserve.operator.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),       // 80: pyserve.operator.v1.WatchEventsResponse
+	(*Event)(nil),                     // 81: pyserve.operator.v1.Event
+	(*DrainBackendRequest)(nil),       // 82: pyserve.operator.v1.DrainBackendRequest
+	(*DrainBackendResponse)(nil),      // 83: pyserve.operator.v1.DrainBackendResponse
+	(*UndrainBackendRequest)(nil),     // 84: pyserve.operator.v1.UndrainBackendRequest
+	(*UndrainBackendResponse)(nil),    // 85: pyserve.operator.v1.UndrainBackendResponse
+	(*Delivery)(nil),                  // 86: pyserve.operator.v1.Delivery
+	(*ChangeMembersResponse)(nil),     // 87: pyserve.operator.v1.ChangeMembersResponse
+	(*DeployEvent)(nil),               // 88: pyserve.operator.v1.DeployEvent
+	(*PurgeResponse)(nil),             // 89: pyserve.operator.v1.PurgeResponse
+	(*BeginMaintenanceRequest)(nil),   // 90: pyserve.operator.v1.BeginMaintenanceRequest
+	(*BeginMaintenanceResponse)(nil),  // 91: pyserve.operator.v1.BeginMaintenanceResponse
+	(*EndMaintenanceRequest)(nil),     // 92: pyserve.operator.v1.EndMaintenanceRequest
+	(*EndMaintenanceResponse)(nil),    // 93: pyserve.operator.v1.EndMaintenanceResponse
+	(*ListMaintenanceRequest)(nil),    // 94: pyserve.operator.v1.ListMaintenanceRequest
+	(*ListMaintenanceResponse)(nil),   // 95: pyserve.operator.v1.ListMaintenanceResponse
+	(*ExplainFailureRequest)(nil),     // 96: pyserve.operator.v1.ExplainFailureRequest
+	(*ExplainFailureResponse)(nil),    // 97: pyserve.operator.v1.ExplainFailureResponse
+	nil,                               // 98: pyserve.operator.v1.BackendSummary.NodesEntry
+	nil,                               // 99: pyserve.operator.v1.EndpointSummary.NodesEntry
+	(*durationpb.Duration)(nil),       // 100: google.protobuf.Duration
+	(*v1.Replay)(nil),                 // 101: pyserve.fleet.v1.Replay
+	(*timestamppb.Timestamp)(nil),     // 102: google.protobuf.Timestamp
+	(*v1.StaleName)(nil),              // 103: pyserve.fleet.v1.StaleName
+	(*StaleSource)(nil),               // 104: pyserve.operator.v1.StaleSource
+	(*v1.ListenerStatus)(nil),         // 105: pyserve.fleet.v1.ListenerStatus
+	(*v1.FailedRequest)(nil),          // 106: pyserve.fleet.v1.FailedRequest
+	(*v1.Sample)(nil),                 // 107: pyserve.fleet.v1.Sample
+	(*v1.Evidence)(nil),               // 108: pyserve.fleet.v1.Evidence
+	(*DeploySummary)(nil),             // 109: pyserve.operator.v1.DeploySummary
+	(*v1.Maintenance)(nil),            // 110: pyserve.fleet.v1.Maintenance
+	(*ListProblemsRequest)(nil),       // 111: pyserve.operator.v1.ListProblemsRequest
+	(*GetTrafficRequest)(nil),         // 112: pyserve.operator.v1.GetTrafficRequest
+	(*GetTrafficHistoryRequest)(nil),  // 113: pyserve.operator.v1.GetTrafficHistoryRequest
+	(*GetRoutePoliciesRequest)(nil),   // 114: pyserve.operator.v1.GetRoutePoliciesRequest
+	(*ListServicesRequest)(nil),       // 115: pyserve.operator.v1.ListServicesRequest
+	(*AddMembersRequest)(nil),         // 116: pyserve.operator.v1.AddMembersRequest
+	(*RemoveMembersRequest)(nil),      // 117: pyserve.operator.v1.RemoveMembersRequest
+	(*ReplaceMembersRequest)(nil),     // 118: pyserve.operator.v1.ReplaceMembersRequest
+	(*DeployRequest)(nil),             // 119: pyserve.operator.v1.DeployRequest
+	(*ListDeploysRequest)(nil),        // 120: pyserve.operator.v1.ListDeploysRequest
+	(*PurgeRequest)(nil),              // 121: pyserve.operator.v1.PurgeRequest
+	(*CreateTeamRequest)(nil),         // 122: pyserve.operator.v1.CreateTeamRequest
+	(*UpdateTeamRequest)(nil),         // 123: pyserve.operator.v1.UpdateTeamRequest
+	(*DeleteTeamRequest)(nil),         // 124: pyserve.operator.v1.DeleteTeamRequest
+	(*ListTeamsRequest)(nil),          // 125: pyserve.operator.v1.ListTeamsRequest
+	(*ListProblemsResponse)(nil),      // 126: pyserve.operator.v1.ListProblemsResponse
+	(*GetTrafficResponse)(nil),        // 127: pyserve.operator.v1.GetTrafficResponse
+	(*GetTrafficHistoryResponse)(nil), // 128: pyserve.operator.v1.GetTrafficHistoryResponse
+	(*GetRoutePoliciesResponse)(nil),  // 129: pyserve.operator.v1.GetRoutePoliciesResponse
+	(*ListServicesResponse)(nil),      // 130: pyserve.operator.v1.ListServicesResponse
+	(*ListDeploysResponse)(nil),       // 131: pyserve.operator.v1.ListDeploysResponse
+	(*CreateTeamResponse)(nil),        // 132: pyserve.operator.v1.CreateTeamResponse
+	(*UpdateTeamResponse)(nil),        // 133: pyserve.operator.v1.UpdateTeamResponse
+	(*DeleteTeamResponse)(nil),        // 134: pyserve.operator.v1.DeleteTeamResponse
+	(*ListTeamsResponse)(nil),         // 135: pyserve.operator.v1.ListTeamsResponse
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
-	99,  // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
+	100, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
 	0,   // 1: pyserve.operator.v1.ApplyOptions.strategy:type_name -> pyserve.operator.v1.RolloutStrategy
 	7,   // 2: pyserve.operator.v1.GetRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	1,   // 3: pyserve.operator.v1.ChangeRolloutRequest.action:type_name -> pyserve.operator.v1.RolloutAction
@@ -6892,172 +6960,173 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	6,   // 5: pyserve.operator.v1.ApplyRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
 	5,   // 6: pyserve.operator.v1.ApplyRequest.part:type_name -> pyserve.operator.v1.FilePart
 	18,  // 7: pyserve.operator.v1.ApplyEvent.problem:type_name -> pyserve.operator.v1.Problem
-	19,  // 8: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
-	20,  // 9: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
-	21,  // 10: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
+	20,  // 8: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
+	21,  // 9: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
+	22,  // 10: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
 	7,   // 11: pyserve.operator.v1.ApplyEvent.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	14,  // 12: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
-	100, // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
+	101, // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
 	17,  // 14: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
 	15,  // 15: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
 	16,  // 16: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
-	2,   // 17: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
-	3,   // 18: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
-	4,   // 19: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
-	5,   // 20: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
-	18,  // 21: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
-	19,  // 22: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
-	19,  // 23: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
-	28,  // 24: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
-	101, // 25: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
-	101, // 26: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
-	20,  // 27: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
-	21,  // 28: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
-	102, // 29: pyserve.operator.v1.GetStatusResponse.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	35,  // 30: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
-	103, // 31: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
-	101, // 32: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	104, // 33: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	40,  // 34: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
-	43,  // 35: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
-	101, // 36: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
-	97,  // 37: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
-	44,  // 38: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
-	101, // 39: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
-	98,  // 40: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
-	49,  // 41: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
-	101, // 42: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
-	52,  // 43: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
-	58,  // 44: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
-	57,  // 45: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
-	58,  // 46: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
-	101, // 47: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
-	6,   // 48: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	62,  // 49: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
-	63,  // 50: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
-	66,  // 51: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
-	66,  // 52: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
-	105, // 53: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
-	69,  // 54: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
-	106, // 55: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
-	99,  // 56: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
-	99,  // 57: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
-	107, // 58: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
-	80,  // 59: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
-	101, // 60: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
-	85,  // 61: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	85,  // 62: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	85,  // 63: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	108, // 64: pyserve.operator.v1.DeployEvent.deploy:type_name -> pyserve.operator.v1.DeploySummary
-	86,  // 65: pyserve.operator.v1.DeployEvent.change:type_name -> pyserve.operator.v1.ChangeMembersResponse
-	85,  // 66: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	99,  // 67: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
-	85,  // 68: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	101, // 69: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
-	85,  // 70: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	109, // 71: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
-	105, // 72: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
-	12,  // 73: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
-	22,  // 74: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
-	29,  // 75: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
-	31,  // 76: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
-	33,  // 77: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	33,  // 78: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	110, // 79: pyserve.operator.v1.Operator.ListProblems:input_type -> pyserve.operator.v1.ListProblemsRequest
-	36,  // 80: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
-	38,  // 81: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
-	41,  // 82: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
-	45,  // 83: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	47,  // 84: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
-	50,  // 85: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	53,  // 86: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	55,  // 87: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	24,  // 88: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	26,  // 89: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	59,  // 90: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	60,  // 91: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	74,  // 92: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	95,  // 93: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	64,  // 94: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	67,  // 95: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	111, // 96: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
-	112, // 97: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
-	113, // 98: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
-	70,  // 99: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	72,  // 100: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	81,  // 101: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	83,  // 102: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	114, // 103: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
-	115, // 104: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
-	116, // 105: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
-	117, // 106: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
-	118, // 107: pyserve.operator.v1.Operator.Deploy:input_type -> pyserve.operator.v1.DeployRequest
-	119, // 108: pyserve.operator.v1.Operator.ListDeploys:input_type -> pyserve.operator.v1.ListDeploysRequest
-	89,  // 109: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	91,  // 110: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	120, // 111: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
-	93,  // 112: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	76,  // 113: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	121, // 114: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
-	122, // 115: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
-	123, // 116: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
-	124, // 117: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
-	8,   // 118: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 119: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	78,  // 120: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 121: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	23,  // 122: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	30,  // 123: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
-	32,  // 124: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
-	34,  // 125: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	34,  // 126: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	125, // 127: pyserve.operator.v1.Operator.ListProblems:output_type -> pyserve.operator.v1.ListProblemsResponse
-	37,  // 128: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	39,  // 129: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	42,  // 130: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	46,  // 131: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	48,  // 132: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	51,  // 133: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	54,  // 134: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	56,  // 135: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	25,  // 136: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	27,  // 137: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 138: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	61,  // 139: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	75,  // 140: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	96,  // 141: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	65,  // 142: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	68,  // 143: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	126, // 144: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
-	127, // 145: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
-	128, // 146: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
-	71,  // 147: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	73,  // 148: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	82,  // 149: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	84,  // 150: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	129, // 151: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	86,  // 152: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 153: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 154: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	87,  // 155: pyserve.operator.v1.Operator.Deploy:output_type -> pyserve.operator.v1.DeployEvent
-	130, // 156: pyserve.operator.v1.Operator.ListDeploys:output_type -> pyserve.operator.v1.ListDeploysResponse
-	90,  // 157: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	92,  // 158: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	88,  // 159: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
-	94,  // 160: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	77,  // 161: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	131, // 162: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
-	132, // 163: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
-	133, // 164: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
-	134, // 165: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
-	9,   // 166: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 167: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	79,  // 168: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	121, // [121:169] is the sub-list for method output_type
-	73,  // [73:121] is the sub-list for method input_type
-	73,  // [73:73] is the sub-list for extension type_name
-	73,  // [73:73] is the sub-list for extension extendee
-	0,   // [0:73] is the sub-list for field type_name
+	19,  // 17: pyserve.operator.v1.Problem.opens:type_name -> pyserve.operator.v1.Opening
+	2,   // 18: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
+	3,   // 19: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
+	4,   // 20: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
+	5,   // 21: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
+	18,  // 22: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
+	20,  // 23: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
+	20,  // 24: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
+	29,  // 25: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
+	102, // 26: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
+	102, // 27: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
+	21,  // 28: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
+	22,  // 29: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
+	103, // 30: pyserve.operator.v1.GetStatusResponse.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	36,  // 31: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
+	104, // 32: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
+	102, // 33: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	105, // 34: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	41,  // 35: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
+	44,  // 36: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
+	102, // 37: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
+	98,  // 38: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
+	45,  // 39: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
+	102, // 40: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
+	99,  // 41: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
+	50,  // 42: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
+	102, // 43: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
+	53,  // 44: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
+	59,  // 45: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
+	58,  // 46: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
+	59,  // 47: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
+	102, // 48: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
+	6,   // 49: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
+	63,  // 50: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
+	64,  // 51: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
+	67,  // 52: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
+	67,  // 53: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
+	106, // 54: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
+	70,  // 55: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
+	107, // 56: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
+	100, // 57: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
+	100, // 58: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
+	108, // 59: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
+	81,  // 60: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
+	102, // 61: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
+	86,  // 62: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	86,  // 63: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	86,  // 64: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	109, // 65: pyserve.operator.v1.DeployEvent.deploy:type_name -> pyserve.operator.v1.DeploySummary
+	87,  // 66: pyserve.operator.v1.DeployEvent.change:type_name -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 67: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	100, // 68: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
+	86,  // 69: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	102, // 70: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
+	86,  // 71: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	110, // 72: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
+	106, // 73: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
+	12,  // 74: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
+	23,  // 75: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
+	30,  // 76: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
+	32,  // 77: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
+	34,  // 78: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	34,  // 79: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	111, // 80: pyserve.operator.v1.Operator.ListProblems:input_type -> pyserve.operator.v1.ListProblemsRequest
+	37,  // 81: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
+	39,  // 82: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
+	42,  // 83: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
+	46,  // 84: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
+	48,  // 85: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
+	51,  // 86: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	54,  // 87: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	56,  // 88: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	25,  // 89: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	27,  // 90: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	60,  // 91: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	61,  // 92: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	75,  // 93: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	96,  // 94: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	65,  // 95: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	68,  // 96: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	112, // 97: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
+	113, // 98: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
+	114, // 99: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
+	71,  // 100: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	73,  // 101: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	82,  // 102: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	84,  // 103: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	115, // 104: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
+	116, // 105: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
+	117, // 106: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
+	118, // 107: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
+	119, // 108: pyserve.operator.v1.Operator.Deploy:input_type -> pyserve.operator.v1.DeployRequest
+	120, // 109: pyserve.operator.v1.Operator.ListDeploys:input_type -> pyserve.operator.v1.ListDeploysRequest
+	90,  // 110: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	92,  // 111: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	121, // 112: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
+	94,  // 113: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	77,  // 114: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	122, // 115: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
+	123, // 116: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
+	124, // 117: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
+	125, // 118: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
+	8,   // 119: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 120: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	79,  // 121: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 122: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	24,  // 123: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	31,  // 124: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	33,  // 125: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	35,  // 126: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	35,  // 127: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	126, // 128: pyserve.operator.v1.Operator.ListProblems:output_type -> pyserve.operator.v1.ListProblemsResponse
+	38,  // 129: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	40,  // 130: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	43,  // 131: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	47,  // 132: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	49,  // 133: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	52,  // 134: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	55,  // 135: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	57,  // 136: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	26,  // 137: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	28,  // 138: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 139: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	62,  // 140: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	76,  // 141: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	97,  // 142: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	66,  // 143: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	69,  // 144: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	127, // 145: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
+	128, // 146: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
+	129, // 147: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
+	72,  // 148: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	74,  // 149: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	83,  // 150: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	85,  // 151: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	130, // 152: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	87,  // 153: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	87,  // 154: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	87,  // 155: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	88,  // 156: pyserve.operator.v1.Operator.Deploy:output_type -> pyserve.operator.v1.DeployEvent
+	131, // 157: pyserve.operator.v1.Operator.ListDeploys:output_type -> pyserve.operator.v1.ListDeploysResponse
+	91,  // 158: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	93,  // 159: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	89,  // 160: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
+	95,  // 161: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	78,  // 162: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	132, // 163: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
+	133, // 164: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
+	134, // 165: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
+	135, // 166: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
+	9,   // 167: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 168: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	80,  // 169: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	122, // [122:170] is the sub-list for method output_type
+	74,  // [74:122] is the sub-list for method input_type
+	74,  // [74:74] is the sub-list for extension type_name
+	74,  // [74:74] is the sub-list for extension extendee
+	0,   // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_operator_proto_init() }
@@ -7089,7 +7158,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_operator_proto_rawDesc), len(file_pyserve_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   94,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

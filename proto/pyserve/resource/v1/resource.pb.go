@@ -2194,7 +2194,9 @@ type JwtAuth struct {
 	// The accepted iss claims, sorted. Set instead of issuer if there are two or more.
 	Issuers []string `protobuf:"bytes,7,rep,name=issuers,proto3" json:"issuers,omitempty"`
 	// The URL of an OpenID Connect discovery document. It supplies jwks_uri, and the issuer unless one is configured.
-	DiscoveryUrl  string `protobuf:"bytes,8,opt,name=discovery_url,json=discoveryUrl,proto3" json:"discovery_url,omitempty"`
+	DiscoveryUrl string `protobuf:"bytes,8,opt,name=discovery_url,json=discoveryUrl,proto3" json:"discovery_url,omitempty"`
+	// Trusted CAs for the issuer's URLs, PEM. Empty means the node's system roots.
+	CaPem         []byte `protobuf:"bytes,9,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2285,19 +2287,33 @@ func (x *JwtAuth) GetDiscoveryUrl() string {
 	return ""
 }
 
+func (x *JwtAuth) GetCaPem() []byte {
+	if x != nil {
+		return x.CaPem
+	}
+	return nil
+}
+
 // OidcAuth logs browsers in with OpenID Connect, and keeps the session in an encrypted cookie.
 type OidcAuth struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	DiscoveryUrl     string                 `protobuf:"bytes,1,opt,name=discovery_url,json=discoveryUrl,proto3" json:"discovery_url,omitempty"`
-	ClientId         string                 `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
-	ClientSecretFile string                 `protobuf:"bytes,3,opt,name=client_secret_file,json=clientSecretFile,proto3" json:"client_secret_file,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	DiscoveryUrl string                 `protobuf:"bytes,1,opt,name=discovery_url,json=discoveryUrl,proto3" json:"discovery_url,omitempty"`
+	ClientId     string                 `protobuf:"bytes,2,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
+	// In a team's route, the name ends with ".inherited" if the login is the cluster's.
+	ClientSecretFile string `protobuf:"bytes,3,opt,name=client_secret_file,json=clientSecretFile,proto3" json:"client_secret_file,omitempty"`
 	// Sorted, and including openid. Empty means email, openid and profile.
 	Scopes []string `protobuf:"bytes,4,rep,name=scopes,proto3" json:"scopes,omitempty"`
 	// As in JwtAuth.
 	Claims       []*ClaimMatch  `protobuf:"bytes,5,rep,name=claims,proto3" json:"claims,omitempty"`
 	ClaimHeaders []*ClaimHeader `protobuf:"bytes,6,rep,name=claim_headers,json=claimHeaders,proto3" json:"claim_headers,omitempty"`
 	// The session lifetime. Unset means 12 hours.
-	Session       *durationpb.Duration `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`
+	Session *durationpb.Duration `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`
+	// As in JwtAuth.
+	CaPem []byte `protobuf:"bytes,8,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
+	// Where a logout continues. Empty means the provider's end_session_endpoint.
+	LogoutUrl string `protobuf:"bytes,9,opt,name=logout_url,json=logoutUrl,proto3" json:"logout_url,omitempty"`
+	// Sorted lower-case domains, one of which must be that of the verified email address. Empty admits all.
+	EmailDomains  []string `protobuf:"bytes,10,rep,name=email_domains,json=emailDomains,proto3" json:"email_domains,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2377,6 +2393,27 @@ func (x *OidcAuth) GetClaimHeaders() []*ClaimHeader {
 func (x *OidcAuth) GetSession() *durationpb.Duration {
 	if x != nil {
 		return x.Session
+	}
+	return nil
+}
+
+func (x *OidcAuth) GetCaPem() []byte {
+	if x != nil {
+		return x.CaPem
+	}
+	return nil
+}
+
+func (x *OidcAuth) GetLogoutUrl() string {
+	if x != nil {
+		return x.LogoutUrl
+	}
+	return ""
+}
+
+func (x *OidcAuth) GetEmailDomains() []string {
+	if x != nil {
+		return x.EmailDomains
 	}
 	return nil
 }
@@ -5085,7 +5122,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\vForwardAuth\x12\x16\n" +
 	"\x03url\x18\x01 \x01(\tB\x04\x88\xb5\x18\x02R\x03url\x12/\n" +
 	"\x10response_headers\x18\x02 \x03(\tB\x04\x88\xb5\x18\x01R\x0fresponseHeaders\x12-\n" +
-	"\x0frequest_headers\x18\x03 \x03(\tB\x04\x88\xb5\x18\x01R\x0erequestHeaders\"\xf8\x02\n" +
+	"\x0frequest_headers\x18\x03 \x03(\tB\x04\x88\xb5\x18\x01R\x0erequestHeaders\"\xa4\x03\n" +
 	"\aJwtAuth\x12\x1c\n" +
 	"\x06issuer\x18\x01 \x01(\tB\x04\x88\xb5\x18\x01R\x06issuer\x12 \n" +
 	"\baudience\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\baudience\x12\x1f\n" +
@@ -5094,7 +5131,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x06claims\x18\x05 \x03(\v2\x1f.pyserve.resource.v1.ClaimMatchB\x04\x88\xb5\x18\x01R\x06claims\x12K\n" +
 	"\rclaim_headers\x18\x06 \x03(\v2 .pyserve.resource.v1.ClaimHeaderB\x04\x88\xb5\x18\x01R\fclaimHeaders\x12.\n" +
 	"\aissuers\x18\a \x03(\tB\x14\x88\xb5\x18\x01\xa2\xb5\x18\fissuer: listR\aissuers\x12)\n" +
-	"\rdiscovery_url\x18\b \x01(\tB\x04\x88\xb5\x18\x02R\fdiscoveryUrl\"\xf5\x02\n" +
+	"\rdiscovery_url\x18\b \x01(\tB\x04\x88\xb5\x18\x02R\fdiscoveryUrl\x12*\n" +
+	"\x06ca_pem\x18\t \x01(\fB\x13\x88\xb5\x18\x01\x90\xb5\x18\x02\xa2\xb5\x18\aca_fileR\x05caPem\"\xf1\x03\n" +
 	"\bOidcAuth\x12)\n" +
 	"\rdiscovery_url\x18\x01 \x01(\tB\x04\x88\xb5\x18\x02R\fdiscoveryUrl\x12!\n" +
 	"\tclient_id\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\bclientId\x126\n" +
@@ -5102,7 +5140,12 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x06scopes\x18\x04 \x03(\tB\x04\x88\xb5\x18\x01R\x06scopes\x12=\n" +
 	"\x06claims\x18\x05 \x03(\v2\x1f.pyserve.resource.v1.ClaimMatchB\x04\x88\xb5\x18\x01R\x06claims\x12K\n" +
 	"\rclaim_headers\x18\x06 \x03(\v2 .pyserve.resource.v1.ClaimHeaderB\x04\x88\xb5\x18\x01R\fclaimHeaders\x129\n" +
-	"\asession\x18\a \x01(\v2\x19.google.protobuf.DurationB\x04\x88\xb5\x18\x01R\asession\"V\n" +
+	"\asession\x18\a \x01(\v2\x19.google.protobuf.DurationB\x04\x88\xb5\x18\x01R\asession\x12*\n" +
+	"\x06ca_pem\x18\b \x01(\fB\x13\x88\xb5\x18\x01\x90\xb5\x18\x02\xa2\xb5\x18\aca_fileR\x05caPem\x12#\n" +
+	"\n" +
+	"logout_url\x18\t \x01(\tB\x04\x88\xb5\x18\x01R\tlogoutUrl\x12)\n" +
+	"\remail_domains\x18\n" +
+	" \x03(\tB\x04\x88\xb5\x18\x01R\femailDomains\"V\n" +
 	"\n" +
 	"ClaimMatch\x12 \n" +
 	"\x04name\x18\x01 \x01(\tB\f\x88\xb5\x18\x01\xa2\xb5\x18\x04nameR\x04name\x12&\n" +
