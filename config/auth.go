@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
@@ -324,7 +325,7 @@ func (r authDecoder) identityField(v value) (string, bool) {
 
 // jwtSettings is the jwt section as written.
 type jwtSettings struct {
-	audience, jwksURL, jwksFile, discoveryURL option[string]
+	audience, jwksURL, jwksFile, discoveryURL, caFile option[string]
 
 	issuers []string
 	claims  []*resourcev1.ClaimMatch
@@ -350,6 +351,9 @@ var jwtSection = section[authDecoder, jwtSettings]{
 		{Name: "jwks_file", Form: "file name",
 			Doc:  "a local JWKS file; an alternative to `discovery_url` and `jwks_url`",
 			Read: func(r authDecoder, v value, s *jwtSettings) { s.jwksFile.Take(v, r.ListFileName) }},
+		{Name: "ca_file", Since: 5, Form: "file name",
+			Doc:  "the PEM CA bundle that verifies a private provider, instead of the system's CAs",
+			Read: func(r authDecoder, v value, s *jwtSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "claims", Form: "mapping of claims to a value or a list of values", Default: "{}",
 			Doc: "required claims: each must equal or contain one of the values; " +
 				"dots select nested claims, as in `realm_access.roles`",
@@ -369,6 +373,7 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 	out := &resourcev1.JwtAuth{
 		Audience: s.audience.Value, Claims: s.claims, ClaimHeaders: s.headers, DiscoveryUrl: s.discoveryURL.Value,
 		JwksUrl: s.jwksURL.Value, JwksFile: r.nodeFile(s.jwksFile, "token keys", r.tokenKeys),
+		CaPem: r.providerCA(s.caFile, cmp.Or(s.discoveryURL.Value, s.jwksURL.Value)),
 	}
 	if len(s.issuers) == 1 {
 		out.Issuer = s.issuers[0] // older nodes support only this field
@@ -392,6 +397,7 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 		r.Warnf(s.jwksURL.At, "is a discovery URL, not a key set: use discovery_url instead of jwks_url")
 	}
 	r.checkDiscoveryURL(s.discoveryURL)
+	r.warnPlainProvider(s.jwksURL)
 	if out.Audience == "" && !slices.ContainsFunc(s.claims, identifiesClient) {
 		r.Warnf(v, "accepts tokens issued for any application: set audience, or require client_id in claims")
 	}
@@ -402,6 +408,32 @@ func (r authDecoder) checkDiscoveryURL(u option[string]) {
 	if u.IsSet() && !strings.Contains(u.Value, "/.well-known/") {
 		r.Warnf(u.At, "does not look like a discovery URL: expected the issuer's URL followed by %s", discoveryPath)
 	}
+	r.warnPlainProvider(u)
+}
+
+// warnPlainProvider warns if signing keys would cross a network without TLS.
+func (r authDecoder) warnPlainProvider(address option[string]) {
+	u, err := url.Parse(address.Value)
+	if err != nil || u.Scheme != "http" {
+		return
+	}
+	host := strings.ToLower(u.Hostname())
+	if ip, _ := netip.ParseAddr(host); ip.IsLoopback() || strings.HasSuffix("."+host, ".localhost") {
+		return
+	}
+	r.Warnf(address.At, "is plain HTTP, so anyone on the network path can replace the signing keys: "+
+		"use https, with ca_file for a private CA")
+}
+
+// providerCA reads the ca_file for a provider's URL, which may be empty.
+func (r authDecoder) providerCA(file option[string], address string) []byte {
+	if !file.IsSet() {
+		return nil
+	}
+	if !strings.HasPrefix(strings.ToLower(address), "https:") {
+		r.Warnf(file.At, "has no effect without an https URL")
+	}
+	return r.caBundle(file)
 }
 
 // identifiesClient reports whether c restricts tokens to an application, as aud does. Cognito access tokens have
@@ -460,7 +492,12 @@ func (r authDecoder) claimValues(v value) (values []string) {
 // claims reads the required JWT claims. It sorts them by name, since their order in the config is irrelevant.
 func (r authDecoder) claims(v value) (out []*resourcev1.ClaimMatch) {
 	r.EachPair(v, "a mapping such as {role: admin}", func(name string, child value) {
-		out = append(out, &resourcev1.ClaimMatch{Name: name, Values: r.claimValues(child)})
+		values := r.claimValues(child)
+		if i := slices.IndexFunc(values, func(v string) bool { return strings.Contains(v, "*") }); i >= 0 {
+			r.Warnf(child, "the * in %s is compared literally, not as a wildcard: "+
+				"list the values, or use oidc.email_domains for a domain", quote(values[i]))
+		}
+		out = append(out, &resourcev1.ClaimMatch{Name: name, Values: values})
 	})
 	slices.SortFunc(out, func(a, b *resourcev1.ClaimMatch) int { return cmp.Compare(a.Name, b.Name) })
 	return out

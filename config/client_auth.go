@@ -1,6 +1,7 @@
 package config
 
 import (
+	"crypto/x509"
 	"encoding/pem"
 	"net/netip"
 	"slices"
@@ -61,7 +62,7 @@ var clientAuthSection = section[sslDecoder, clientAuth]{
 		{Name: "ca_file", Form: "file name", Doc: "the PEM CA bundle used to verify client certificates",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.caFile.Take(v, r.FileName) }},
 		{Name: "crl_file", Since: 4, Form: "file name",
-			Doc:  "certificate revocation lists (CRLs) of the CAs in `ca_file`: any number in PEM, or one in DER",
+			Doc:  "certificate revocation lists (CRLs) of the CAs in `ca_file`: any number, in PEM or DER",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.crlFile.Take(v, r.FileName) }},
 		{Name: "subject_header", Form: "header name", Default: defaultSubjectHeader,
 			Doc: "the header that carries the client certificate's subject, such as `CN=alice,O=Example`. " +
@@ -124,8 +125,7 @@ func (r sslDecoder) clientAuth(v value) clientAuth {
 	return c
 }
 
-// readCRLs reads crl_file. A CRL of an unknown CA may belong to an intermediate CA that clients send, so it is only
-// a warning if the file has another CRL that ca_file verifies.
+// readCRLs reads crl_file.
 func (r sslDecoder) readCRLs(c *clientAuth) {
 	at, name := c.crlFile.At, quote(c.crlFile.Value)
 	if r.isNameOnly(c.crlFile) {
@@ -141,12 +141,8 @@ func (r sslDecoder) readCRLs(c *clientAuth) {
 		r.Errorf(at, "%s %s", name, err)
 		return
 	}
-	var unknown []string
 	for _, list := range lists {
 		c.crl = append(c.crl, pem.EncodeToMemory(&pem.Block{Type: credentials.CRLBlock, Bytes: list.Raw})...)
-		if c.ca != nil && !r.isNameOnly(c.caFile) && !credentials.IsSignedByOneOf(list, c.ca) {
-			unknown = append(unknown, list.Issuer.String())
-		}
 		if next := list.NextUpdate; !next.IsZero() && (c.crlExpires == 0 || next.Unix() < c.crlExpires) {
 			c.crlExpires = next.Unix()
 		}
@@ -154,13 +150,33 @@ func (r sslDecoder) readCRLs(c *clientAuth) {
 	if len(c.crl) > maxListBytes { // the stored copy must remain readable
 		r.Errorf(at, "%s exceeds %d MiB as PEM", name, maxListBytes>>20)
 	}
-	if unknown != nil {
-		r.Problemf(len(unknown) < len(lists), at, "the CRL of %s in %s is not signed by a CA in ca_file: "+
-			"use that CA's CRL, or add the intermediate CA that signed it to ca_file", quote(unknown[0]), name)
+	if c.ca != nil && !r.isNameOnly(c.caFile) {
+		r.checkCRLIssuers(c, lists)
 	}
 	if end := time.Unix(c.crlExpires, 0); c.crlExpires != 0 && r.now.After(end) {
 		r.Warnf(at, "a CRL in %s expired on %s: nodes enforce it, but it may lack later revocations",
 			name, end.UTC().Format(time.DateOnly))
+	}
+}
+
+// checkCRLIssuers reports a CRL that no CA in ca_file has signed. If each CA has its own CRL, the
+// others belong to intermediate CAs that clients send.
+func (r sslDecoder) checkCRLIssuers(c *clientAuth, lists []*x509.RevocationList) {
+	unknown := slices.Clone(lists)
+	complete := true
+	for _, block := range credentials.ParsePEM(c.ca) {
+		ca, err := x509.ParseCertificate(block.DER)
+		signed := func(list *x509.RevocationList) bool {
+			return err == nil && credentials.IsSignedBy(list, ca)
+		}
+		complete = complete && slices.ContainsFunc(lists, signed)
+		unknown = slices.DeleteFunc(unknown, signed)
+	}
+
+	if len(unknown) > 0 && !complete {
+		r.Problemf(len(unknown) < len(lists), c.crlFile.At, "the CRL of %s in %s is not signed by a CA in ca_file: "+
+			"use that CA's CRL, or add the intermediate CA that signed it to ca_file",
+			quote(unknown[0].Issuer.String()), quote(c.crlFile.Value))
 	}
 }
 

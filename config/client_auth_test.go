@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"maps"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -33,6 +34,7 @@ func crlFiles(t *testing.T) map[string][]byte {
 	files["./ca.pem"], files["der"], files["expired"] = inPEM(ca.certificate), ca.crl(end), ca.crl(today.AddDate(0, 0, -1))
 	files["pem"], files["foreign"] = crlPEM(files["der"]), crlPEM(newAuthority(t).crl(end))
 	files["mixed"], files["both"] = slices.Concat(files["pem"], files["foreign"]), slices.Concat(files["./ca.pem"], files["pem"])
+	files["two"] = slices.Concat(files["./ca.pem"], inPEM(newAuthority(t).certificate))
 	files["truncated"] = files["pem"][:100]
 	return files
 }
@@ -50,10 +52,11 @@ func TestClientAuthProblems(t *testing.T) {
 	const on = "mode: require, ca_file: ./ca.pem"
 	files := crlFiles(t)
 	for settings, want := range map[string]string{
-		"[]":                                                        "",
-		"{" + on + ", crl_file: der}":                               "",
-		"{" + on + ", crl_file: foreign}":                           `crl_file: the CRL of "CN=test" in "foreign" is not signed by a CA in ca_file`,
-		"{" + on + ", crl_file: mixed}":                             `crl_file: warning: the CRL of "CN=test" in "mixed" is not signed`,
+		"[]":                              "",
+		"{" + on + ", crl_file: der}":     "",
+		"{" + on + ", crl_file: foreign}": `crl_file: the CRL of "CN=test" in "foreign" is not signed by a CA in ca_file`,
+		"{" + on + ", crl_file: mixed}":   "", // as for an intermediate CA
+		"{mode: require, ca_file: two, crl_file: mixed}":            `crl_file: warning: the CRL of "CN=test" in "mixed" is not signed`,
 		"{" + on + ", crl_file: expired}":                           `crl_file: warning: a CRL in "expired" expired on`,
 		"{" + on + ", crl_file: truncated}":                         `crl_file: "truncated" has a CRL that is truncated`,
 		"{" + on + ", crl_file: ./ca.pem}":                          `crl_file: "./ca.pem" contains no CRL`,
@@ -66,7 +69,12 @@ func TestClientAuthProblems(t *testing.T) {
 		"[{" + on + ", hosts: [x.a.test]}, {hosts: ['*.a.test']}]":  "",
 		"[{listeners: [main], hosts: [a.test]}, {hosts: [a.test]}]": "",
 	} {
-		wantProblem(t, sslDocument+"  client_auth: "+settings+"\n", files, want)
+		document, files := sslDocument, maps.Clone(files)
+		if strings.Contains(settings, "x.a.test") {
+			files["./ssl/cert.pem"], files["./ssl/key.pem"] = newAuthority(t).pairFor("x.a.test")
+			document = "server: {reverse_proxy: [{hosts: [x.a.test], port: 1}]}\n" + document[strings.Index(document, "ssl:"):]
+		}
+		wantProblem(t, document+"  client_auth: "+settings+"\n", files, want)
 	}
 	plain := strings.Replace(sslDocument, "enabled: true", "enabled: false", 1)
 	_, problems := parse([]byte(plain+"  client_auth: [{"+on+", listeners: [main]}]\n"), memory(files), today)

@@ -225,6 +225,7 @@ func (r *reader) decode(top value) *model.Resources {
 	certificates := r.addListeners(&d, out)
 	hasRoute := r.addRoutes(top, &d, out) || len(d.server.tcp) > 0
 	tcpDecoder{r}.addRoutes(&d.server, certificates, out)
+	sslDecoder{r.fileReader}.warnBypassedCertificates(d.ssl.Value.clientAuth.Value, out)
 	r.addFiles(out)
 	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
 	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, certificates, out)

@@ -314,6 +314,8 @@ func (s *routeSet) resources(out *model.Resources) {
 		s.r.legacy.ApplySecurity(legacyRow{g})
 	}
 	s.sharedCookies()
+	s.warnBypassedGuards()
+	s.warnForgedClients(out.Listener.GetTrustedProxies())
 	s.byKey, s.byName, s.claims, s.conditionalCounts = nil, nil, nil, nil
 	out.Routes, out.Pools = make(map[string]*resourcev1.Route, len(s.groups)), make(map[string]*resourcev1.Pool, len(s.groups))
 	for i, g := range s.groups {

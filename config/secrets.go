@@ -71,9 +71,19 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 		r.Errorf(v, "%s contains a control or invisible character: the file must contain only the value",
 			secretSource(file))
 	default:
+		r.warnQuoted(v, secretSource(file), text)
 		return text, true
 	}
 	return "", false
+}
+
+// warnQuoted warns about a secret that was saved with its quotes, as by the echo of Windows.
+func (r *fileReader) warnQuoted(at located, source, secret string) {
+	for _, mark := range []string{`"`, "'"} {
+		if len(secret) > 2 && strings.HasPrefix(secret, mark) && strings.HasSuffix(secret, mark) {
+			r.Warnf(at, "the secret in %s is enclosed in quotes, which are sent with it: remove them", source)
+		}
+	}
 }
 
 // secretBody reads a response body from a file. The caller checks its length.

@@ -238,6 +238,11 @@ func byName[V any](m map[string]V) iter.Seq2[string, V] {
 // Decode returns the typed resources. It returns an error if [Bundle.CheckSupported] fails or there is no main
 // listener.
 func (b *Bundle) Decode() (*model.Resources, error) {
+	return b.DecodeFunc(func(Key) bool { return true })
+}
+
+// DecodeFunc is like Decode, but omits the resources for which keep returns false.
+func (b *Bundle) DecodeFunc(keep func(Key) bool) (*model.Resources, error) {
 	if err := b.CheckSupported(); err != nil {
 		return nil, err
 	}
@@ -248,6 +253,9 @@ func (b *Bundle) Decode() (*model.Resources, error) {
 	}
 	listeners := make(map[string]*resourcev1.Listener)
 	for _, stored := range b.resources {
+		if !keep(stored.Key) {
+			continue
+		}
 		var m proto.Message
 		switch stored.Kind {
 		case model.KindOption:

@@ -25,7 +25,7 @@ func save(d *Directory, release *fleetv1.Release, b *Bundle) error {
 	if err != nil {
 		return err
 	}
-	return staged.Commit(true)
+	return staged.Commit(KeepCurrent)
 }
 
 func sample(t testing.TB, port uint32) *Bundle {

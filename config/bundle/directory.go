@@ -86,16 +86,34 @@ func (s *Staged) BeginTrial() error {
 	return nil
 }
 
-// Commit makes the staged bundle current. The replaced bundle becomes the previous one if it passed its trial
-// (currentProven) or there is no previous bundle. After an error, either the old or the new bundle is
-// current.
-func (s *Staged) Commit(currentProven bool) error {
+// Fallback selects the previous bundle after a commit.
+type Fallback int
+
+const (
+	// KeepPrevious is for a current bundle that has not passed its trial. That bundle becomes the
+	// previous one only if there is none.
+	KeepPrevious Fallback = iota
+	// KeepCurrent makes the replaced bundle the previous one.
+	KeepCurrent
+	// KeepNone leaves no previous bundle.
+	KeepNone
+)
+
+// Commit makes the staged bundle current. After an error, either the old or the new bundle is current.
+func (s *Staged) Commit(fallback Fallback) error {
 	defer s.Discard()
-	if currentProven || !s.directory.has(previousFile) {
+	switch {
+	case fallback == KeepNone:
+		err := s.directory.fs.remove(filepath.Join(s.directory.path, previousFile))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("cannot remove previous bundle: %w", err)
+		}
+	case fallback == KeepCurrent || !s.directory.has(previousFile):
 		if err := s.directory.keepCurrent(); err != nil {
 			return fmt.Errorf("cannot back up current bundle: %w", err)
 		}
 	}
+
 	if err := s.directory.replace(s.bundle, currentFile); err != nil {
 		return fmt.Errorf("cannot commit new bundle: %w", err)
 	}

@@ -92,7 +92,7 @@ func (p past) write(t *testing.T, d *Directory, marked func()) (err error) {
 		return err
 	}
 	marked()
-	return staged.Commit(p.proven)
+	return staged.Commit(fallbackFor(p.proven))
 }
 
 // open prepares the directory and opens it on the disk f.
@@ -226,7 +226,7 @@ func TestPreviousBundleIsTheLastProvenOne(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := staged.Commit(proven); err != nil {
+		if err := staged.Commit(fallbackFor(proven)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -250,4 +250,11 @@ func TestNewerFileFormatIsReported(t *testing.T) {
 			}
 		}
 	}
+}
+
+func fallbackFor(proven bool) Fallback {
+	if proven {
+		return KeepCurrent
+	}
+	return KeepPrevious
 }

@@ -32,8 +32,8 @@ func covers(wide, narrow version) bool {
 	return model.CoversHosts(wide.Hosts, narrow.Hosts) &&
 		(len(wide.Methods) == 0 || len(narrow.Methods) > 0 && containsAll(wide.Methods, narrow.Methods)) &&
 		coversListeners(wide, narrow) && coversClients(wide.Clients, narrow.Clients) &&
-		coversConditions(wide.Headers, narrow.Headers) && coversConditions(wide.Query, narrow.Query) &&
-		coversPath(wide.Route, narrow.Route)
+		CoversConditions(wide.Headers, narrow.Headers) && CoversConditions(wide.Query, narrow.Query) &&
+		CoversPath(wide.Route, narrow.Route)
 }
 
 func containsAll(set, items []string) bool {
@@ -59,7 +59,8 @@ func coversListeners(wide, narrow version) bool {
 	return containsAll(to, from)
 }
 
-func coversConditions(wide, narrow []*resourcev1.FieldMatch) bool {
+// CoversConditions reports whether every request that meets narrow also meets wide.
+func CoversConditions(wide, narrow []*resourcev1.FieldMatch) bool {
 	requiresAbsence := func(c *resourcev1.FieldMatch) bool {
 		p, ok := c.Condition.(*resourcev1.FieldMatch_Present)
 		return ok && !p.Present
@@ -77,7 +78,8 @@ func coversConditions(wide, narrow []*resourcev1.FieldMatch) bool {
 	})
 }
 
-func coversPath(wide, narrow *resourcev1.Route) bool {
+// CoversPath reports whether wide matches every path that narrow matches.
+func CoversPath(wide, narrow *resourcev1.Route) bool {
 	const exact, regex = resourcev1.PathMatch_PATH_MATCH_EXACT, resourcev1.PathMatch_PATH_MATCH_REGEX
 	switch {
 	case wide.Match == regex || narrow.Match == regex:

@@ -30,6 +30,20 @@ func covers[A address[A]](wide, narrow []span[A]) bool {
 	})
 }
 
+// Overlaps reports whether s and t have an address in common. A nil set stands for all addresses.
+func (s *Set) Overlaps(t *Set) bool {
+	return s == nil || t == nil || overlaps(s.v4, t.v4) || overlaps(s.v6, t.v6)
+}
+
+func overlaps[A address[A]](a, b []span[A]) bool {
+	return slices.ContainsFunc(b, func(n span[A]) bool {
+		i, _ := slices.BinarySearchFunc(a, n.first, func(s span[A], first A) int {
+			return s.last.compare(first)
+		})
+		return i < len(a) && a[i].first.compare(n.last) <= 0
+	})
+}
+
 // Size is a number of addresses, as a big-endian integer.
 type Size [17]byte
 

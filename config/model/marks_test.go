@@ -40,8 +40,8 @@ func TestAccessOptionsKeepCredentialsInFiles(t *testing.T) {
 			t.Fatalf("%s: got a list or scalar, want a message", o.Name)
 		}
 		for _, f := range markedFieldsOf(o.Field.ContainingMessage()) {
-			if f.descriptor == o.Field && f.contents != FileContent {
-				t.Errorf("%s: got the content marks %b, want only CONTENT_FILE", o.Name, f.contents)
+			if f.descriptor == o.Field && f.contents&^(1<<resourcev1.Content_CONTENT_PEM) != FileContent {
+				t.Errorf("%s: got the content marks %b, want only CONTENT_FILE and CA certificates", o.Name, f.contents)
 			}
 		}
 	}

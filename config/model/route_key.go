@@ -1,6 +1,10 @@
 package model
 
 import (
+	"cmp"
+	"iter"
+	"regexp/syntax"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -71,4 +75,60 @@ func RuleText(hosts []string, match resourcev1.PathMatch, path, conditions strin
 		path = strings.Join(hosts, ",") + " " + path
 	}
 	return path
+}
+
+// PathStem returns a prefix of every path that a route matches: its path, the literal prefix of an
+// anchored regex, or "/".
+func PathStem(r *resourcev1.Route) string {
+	if r.GetMatch() != resourcev1.PathMatch_PATH_MATCH_REGEX {
+		return cmp.Or(r.GetPath(), "/")
+	}
+
+	e, err := syntax.Parse(r.GetPath(), syntax.Perl)
+	if err != nil || e.Op != syntax.OpConcat || e.Sub[0].Op != syntax.OpBeginText {
+		return "/"
+	}
+	literal := e.Sub[1]
+	if literal.Op != syntax.OpLiteral || literal.Flags&syntax.FoldCase != 0 || literal.Rune[0] != '/' {
+		return "/"
+	}
+	return string(literal.Rune)
+}
+
+// ParentPath returns a path without its last segment. The parent of "/" is "/".
+func ParentPath(path string) string {
+	return cmp.Or(path[:max(strings.LastIndexByte(path, '/'), 0)], "/")
+}
+
+// HostsAround is like [HostPatterns], but ends with "", which stands for all hosts.
+func HostsAround(host string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for pattern := range HostPatterns(host) {
+			if !yield(pattern) || pattern == "" {
+				return
+			}
+		}
+		yield("")
+	}
+}
+
+// HostsOf returns a route's hosts or TLS server names, or else "", which stands for all hosts.
+func HostsOf(r *resourcev1.Route) []string {
+	hosts := r.GetHosts()
+	if r.GetTcp() != nil {
+		hosts = r.GetTcp().GetSni()
+	}
+	if len(hosts) == 0 {
+		return []string{""}
+	}
+	return hosts
+}
+
+// Serves reports whether the listener with a resource name serves a route, rather than redirecting
+// its requests or ignoring it.
+func Serves(name string, l *resourcev1.Listener, r *resourcev1.Route) bool {
+	if len(r.GetListeners()) == 0 {
+		return name == ListenerName || l.GetAdditional().GetDefault()
+	}
+	return slices.Contains(r.GetListeners(), name)
 }

@@ -1,0 +1,85 @@
+package opens
+
+import (
+	"slices"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// FindInBundles is like [Find]. It keeps only the changed routes and their neighbors in memory, because
+// a node calls it for every revision. A bundle that cannot be decoded counts as an opening.
+func FindInBundles(before, after *bundle.Bundle) []Opening {
+	a, b, err := decodeChange(before, after)
+	if err != nil {
+		return []Opening{{Reason: err.Error(), Kind: Weakened, Hosts: []string{""}}}
+	}
+	return Find(a, b)
+}
+
+func decodeChange(before, after *bundle.Bundle) (a, b *model.Resources, err error) {
+	if a, err = decodeWithout(before, after); err != nil {
+		return nil, nil, err
+	}
+	if b, err = decodeWithout(after, before); err != nil {
+		return nil, nil, err
+	}
+
+	changed, everything := changedRoutes(a, b), !sameListeners(a, b)
+	near, routes := newScope(changed), after.Section(model.KindRoute)
+	for i := 0; i < routes.Len() && (everything || len(changed) > 0); i++ {
+		stored, r := routes.At(i), &resourcev1.Route{}
+		if b.Routes[stored.Name] != nil {
+			continue
+		}
+		if err := stored.Decode(r); err != nil {
+			return nil, nil, err
+		}
+		if everything || near.overlaps(r) {
+			a.Routes[stored.Name], b.Routes[stored.Name] = r, r
+		}
+	}
+
+	if err := decodePools(a, before); err != nil {
+		return nil, nil, err
+	}
+	return a, b, decodePools(b, after)
+}
+
+// decodeWithout decodes the listeners and files of b, and the routes that other lacks.
+func decodeWithout(b, other *bundle.Bundle) (*model.Resources, error) {
+	routes := b.Section(model.KindRoute)
+	changed := map[string]bool{}
+	for i, old := range routes.Unchanged(other.Section(model.KindRoute)) {
+		if old < 0 {
+			changed[routes.At(i).Name] = true
+		}
+	}
+	return b.DecodeFunc(func(k bundle.Key) bool {
+		return k.Kind == model.KindRoute && changed[k.Name] ||
+			slices.Contains([]model.Kind{model.KindListener, model.KindFile}, k.Kind)
+	})
+}
+
+// decodePools adds the pools of r's routes.
+func decodePools(r *model.Resources, b *bundle.Bundle) error {
+	pools := b.Section(model.KindPool)
+	for _, route := range r.Routes {
+		names := []string{route.GetPool()}
+		for _, part := range route.GetSplit() {
+			names = append(names, part.GetPool())
+		}
+		for _, name := range names {
+			at, ok := pools.Find(name)
+			if !ok {
+				continue
+			}
+			r.Pools[name] = &resourcev1.Pool{}
+			if err := pools.At(at).Decode(r.Pools[name]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
