@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"log/slog"
 	"net"
@@ -164,11 +165,14 @@ func (c *compiler) bind(s *service, address string) {
 		}
 	}
 	p.server = connserver.New(c.proxy, p)
+	failures := &c.handshakes // the listener must not retain the compiler
+	failed := func(state tls.ConnectionState, err error) { failures.add(p, state, err) }
 	bound, err := listener.Bind(ctx, address, listener.Options{
-		Socket: socket, Hold: hold, Forwarder: c.tcp.forPort(c.lifetime, p), Batcher: c.batcher,
+		Socket: socket, Hold: hold, Forwarder: c.tcp.forPort(c.lifetime, p, failed), Batcher: c.batcher,
 		ConnServer: p.server, TLS: p.tls, CloseAfterResponse: c.Draining, Limit: c.limit,
 		TrustedProxies: &listener.TrustedProxies{Networks: p.proxyProtocolNetworks, Headers: &c.proxyHeaders},
 		Logger:         c.logger, SharePortWith: c.replacedSocket(address),
+		HandshakeFailed: failed,
 	})
 	if err != nil {
 		c.refusals.addf(c.bindField(s.name, err), "cannot listen on %s: %s%s",

@@ -18,6 +18,9 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 		c.pace.Step()
 		if r != nil {
 			restrictions.Add(r)
+			if r.Login() != nil {
+				c.g.withLogin = append(c.g.withLogin, r)
+			}
 			for _, name := range r.Listeners() {
 				named[name] = true
 			}

@@ -36,6 +36,7 @@ type Generation struct {
 	// Routes with a rate limit, a circuit breaker and a mirror, respectively.
 	rateLimited, withBreaker, mirrored []*proxy.Route
 	withFiles                          []*proxy.Route // routes that serve files
+	withLogin                          []*proxy.Route // routes with auth.oidc
 	// tcp holds the TCP routes by name. Each also has a placeholder in routes.
 	tcp             map[string]*tcp.Route
 	closesUnhealthy bool // a TCP route has on_unhealthy: close

@@ -39,6 +39,14 @@ var metrics = []metric{
 	{"certificate_expiry_timestamp_seconds", gauge, []string{"name", "source"},
 		"Certificate expiry as a Unix timestamp, for the 100 that expire first. source: file or acme.", certificateExpiries},
 
+	{"logins_total", counter, []string{"route", "result"},
+		"Logins with auth.oidc. result: success, forbidden, invalid_callback, denied, code_rejected, " +
+			"provider_failed, client_rejected, invalid_token or session_too_large.", loginCounts},
+	{"tls_handshake_failures_total", counter, []string{"listener", "reason"},
+		"Failed TLS handshakes of clients, except over HTTP/3. reason: closed, timeout, not_tls, rejected_by_client, " +
+			"no_certificate, incompatible, or client_certificate_ followed by missing, expired, untrusted or revoked.",
+		func(s *snapshot, add addSeries) { s.node.handshakes.each(add) }},
+
 	{"client_connections_limit", gauge, nil,
 		"Maximum concurrent client connections, including tunnels. Derived from the open file limit.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.limit.Max())) }},

@@ -53,7 +53,8 @@ func TestEveryMetricIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	reported := make(map[string]bool)
+	// These have a series for each result that has occurred. An end-to-end test causes some.
+	reported := map[string]bool{"pyserve_logins_total": true, "pyserve_tls_handshake_failures_total": true}
 	for _, f := range families {
 		reported[f.GetName()] = true
 	}

@@ -124,6 +124,7 @@ type Node struct {
 	peerCapacity func() int
 	certificates *certificates.Store
 	auth         *auth.Set
+	handshakes   handshakeFailures
 	files        *files.Library
 	filterCache  filter.Cache // guarded by mu
 

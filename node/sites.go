@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/opens"
 	"github.com/pyserve/pyserve/config/site"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/source/files"
@@ -25,25 +26,19 @@ func (g *Generation) fileSources(match func(*proxy.Route) bool) (sources []*file
 	return sources
 }
 
-// lacksRestrictionsOf returns a predicate that reports whether a route's hosts have an access restriction in
-// other but not in g. other may be nil. Such a route must not serve the other generation's files, because a
+// lacksRestrictionsOf returns a predicate that reports whether g lifts a restriction that other has on a
+// route's hosts. other may be nil. Such a route must not serve the other generation's files, because a
 // restriction is often lifted when the files it protected are removed.
 func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) bool {
-	var lacking []*proxy.Route
+	var hosts []string
 	if other != nil && len(g.withFiles) > 0 {
-		restricted := map[string][]*proxy.Route{}
-		for _, r := range g.routes {
-			if r.Restricts() {
-				restricted[r.Key()] = append(restricted[r.Key()], r)
-			}
-		}
-		for _, r := range other.routes {
-			if r.Restricts() && !slices.ContainsFunc(restricted[r.Key()], r.RestrictionsCoveredBy) {
-				lacking = append(lacking, r)
+		for _, o := range opens.FindInBundles(other.bundle, g.bundle) {
+			if o.Kind != opens.Added {
+				hosts = append(hosts, o.Hosts...)
 			}
 		}
 	}
-	return func(r *proxy.Route) bool { return slices.ContainsFunc(lacking, r.MayShareHost) }
+	return func(r *proxy.Route) bool { return slices.ContainsFunc(hosts, r.MayServeHost) }
 }
 
 // activateSites activates g's file sources in the node's file library. It runs before g replaces old, which may

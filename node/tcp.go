@@ -107,7 +107,9 @@ type tcpForwarder struct {
 }
 
 // forPort returns the listener.Options.Forwarder of a port.
-func (f *tcpForwarder) forPort(ctx context.Context, p *port) func() listener.Forwarder {
+func (f *tcpForwarder) forPort(ctx context.Context, p *port, failed func(tls.ConnectionState, error)) func() listener.Forwarder {
+	server := f.server
+	server.HandshakeFailed = failed
 	table := func() *tcp.Table {
 		if s := p.serving.Load(); s != nil {
 			return s.tcp
@@ -115,7 +117,7 @@ func (f *tcpForwarder) forPort(ctx context.Context, p *port) func() listener.For
 		return nil
 	}
 	forward := func(conn *socket.Conn, header proxyproto.Header, timeout time.Duration) bool {
-		return f.server.Serve(ctx, table, conn, header, timeout)
+		return server.Serve(ctx, table, conn, header, timeout)
 	}
 	return func() listener.Forwarder {
 		if table() == nil {

@@ -37,7 +37,7 @@ func store(t *testing.T, dir string, s *fakeControl, bundles ...*bundle.Bundle) 
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := staged.Commit(true); err != nil {
+		if err := staged.Commit(bundle.KeepCurrent); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -399,6 +399,27 @@ func TestTextForControlIsSanitized(t *testing.T) {
 	} {
 		if got := sanitize(text); got != want {
 			t.Errorf("%.20q became %.20q", text, got)
+		}
+	}
+}
+
+func TestNoFallbackToABundleThatOpensARoute(t *testing.T) {
+	t.Parallel()
+	const open, closed = "/a", "/a, ip: {allow: [10.0.0.0/8]}"
+	for _, c := range []struct {
+		first, second string
+		want          uint64
+	}{{open, closed, 0}, {closed, open, 1}} {
+		s, r, w := newConnectedAgent(t)
+		for i, route := range []string{c.first, c.second} {
+			b := bundleOf(t, route)
+			w.serve(t, uint64(i+1), s.sign(1, uint64(i+1), b), nil, b)
+		}
+		r.stop()
+
+		damage(t, r.dir, "current.bundle")
+		if got := newTestAgent(t, s, testOptions{dir: r.dir}).revision(); got != c.want {
+			t.Errorf("from %s to %s: a restart serves revision %d, want %d", c.first, c.second, got, c.want)
 		}
 	}
 }

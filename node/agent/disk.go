@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/opens"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -16,6 +17,7 @@ type diskState struct {
 	stage   func(*fleetv1.Release, *bundle.Bundle, uint64) (*bundle.Staged, error)
 	trial   *trial
 	stored  *fleetv1.Release // the release that a restart would serve, or nil
+	bundle  *bundle.Bundle   // the content of stored
 	current bool             // stored is the current bundle, not the previous one
 	epoch   uint64           // the highest epoch seen; lower ones are rejected
 	skipped error            // error for an unusable bundle on disk, or nil
@@ -59,11 +61,11 @@ func (a *Agent) load() (*fleetv1.Release, *bundle.Bundle, error) {
 		return nil, nil, err
 	}
 	if err != nil {
-		m.stored, m.current, m.skipped = nil, false, err
+		m.stored, m.bundle, m.current, m.skipped = nil, nil, false, err
 		return nil, nil, err
 	}
 	a.foreign = foreign
-	m.stored, m.current, m.skipped = release, skipped == nil, nil
+	m.stored, m.bundle, m.current, m.skipped = release, b, skipped == nil, nil
 	if !errors.As(skipped, &crashed) {
 		m.skipped = skipped
 	}
@@ -126,11 +128,20 @@ func (a *Agent) passedTrial() bool {
 // save commits the active bundle to disk. previousPassed is set if the previous bundle passed its trial.
 func (a *Agent) save(staged *bundle.Staged, release *fleetv1.Release, b *bundle.Bundle, previousPassed bool) {
 	m := &a.disk
-	if err := staged.Commit(previousPassed); err != nil {
+	fallback := bundle.KeepPrevious
+	switch {
+	case m.bundle == nil || len(opens.FindInBundles(b, m.bundle)) > 0:
+		fallback = bundle.KeepNone // a restart must not let in what b keeps out
+	case previousPassed:
+		fallback = bundle.KeepCurrent
+	}
+
+	if err := staged.Commit(fallback); err != nil {
 		a.reportUnsaved(release, b, err)
 		return
 	}
-	m.stored, m.current, m.skipped, m.unsaved = release, true, nil, nil
+	m.stored, m.bundle = release, b
+	m.current, m.skipped, m.unsaved = true, nil, nil
 }
 
 func (a *Agent) reportUnsaved(release *fleetv1.Release, b *bundle.Bundle, err error) {

@@ -309,6 +309,9 @@ func checkRefused(t *testing.T, m *fleetv1.FromNode, nonce uint64, field, reason
 // bundleOf returns the bundle for a config with one route to a backend without health checks.
 func bundleOf(t *testing.T, path string) *bundle.Bundle {
 	t.Helper()
+	if strings.Trim(path, "/0123456789") == "" {
+		path = "/, name: " + path // a return from one numbered bundle to another must open no route
+	}
 	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: 8080\n  reverse_proxy:\n"+
 		"    - {path: %s, host: 127.0.0.1, port: 1, health_check: {type: none}}\n", path)
 	resources, problems := config.Parse([]byte(document), nil)

@@ -100,7 +100,7 @@ func dataDirWith(t *testing.T, release *fleetv1.Release, b *bundle.Bundle) (dir 
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := staged.Commit(false); err != nil {
+	if err := staged.Commit(bundle.KeepPrevious); err != nil {
 		t.Fatal(err)
 	}
 	return dir

@@ -25,14 +25,14 @@ func (a *Agent) hasContent(release *fleetv1.Release) bool {
 	if sameContent(release, a.applied()) {
 		return true
 	}
-	stored, _ := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, release) })
+	stored, _, _ := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, release) })
 	return stored != nil
 }
 
 // findStored returns the newest usable release on disk that satisfies match, or nil. previous reports whether
 // it is the previous bundle rather than the current one.
-func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.Release, previous bool) {
-	stored, _, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
+func (a *Agent) findStored(match func(*fleetv1.Release) bool) (_ *fleetv1.Release, _ *bundle.Bundle, previous bool) {
+	stored, content, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
 		if !match(release) {
 			return errors.New("stored release is not the requested release")
 		}
@@ -42,9 +42,9 @@ func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.R
 		return b.CheckSupported()
 	})
 	if err != nil {
-		return nil, false
+		return nil, nil, false
 	}
-	return stored, skipped != nil
+	return stored, content, skipped != nil
 }
 
 // saveRollback updates the bundle directory when the activated candidate c could not be staged on disk. It
@@ -52,16 +52,16 @@ func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.R
 // replaced release. It never removes the only bundle on disk.
 func (a *Agent) saveRollback(c *candidate, replaced *fleetv1.Release) {
 	m := &a.disk
-	stored, previous := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, c.release) })
+	stored, content, previous := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, c.release) })
 	if stored == nil && c.rollback {
-		stored, previous = a.findStored(func(r *fleetv1.Release) bool { return !sameContent(r, replaced) })
+		stored, content, previous = a.findStored(func(r *fleetv1.Release) bool { return !sameContent(r, replaced) })
 	}
 	if previous {
 		if err := m.directory.Revert(); err != nil {
 			a.reportUnsaved(c.release, c.bundle, errors.Join(c.stageErr, err))
 			return
 		}
-		m.stored, m.current, m.skipped = stored, true, nil
+		m.stored, m.bundle, m.current, m.skipped = stored, content, true, nil
 		m.trial.withdraw(replaced)
 		// The discarded files may have freed enough space.
 		if staged, err := m.stage(c.release, c.bundle, 0); err == nil {

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/report"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -28,7 +29,10 @@ func (s *session) sendStatus(scan bool) error {
 		Authority: s.agent.identity.Load().authority(), Issued: s.agent.issued.version, Listeners: n.Listeners(),
 		StaleNames: report.StaleNames(n.DNS().Answers()), Purged: s.agent.issued.purged,
 		EndpointLists: s.agent.endpoints.version, Docker: s.agent.options.Docker.Report(),
-		MissingSites: s.agent.missingSites(),
+		MissingSites: s.agent.missingSites(), Logins: n.RecentLogins(model.MaxReportedLogins),
+	}
+	for _, l := range m.Logins {
+		l.Failure = sanitize(l.GetFailure())
 	}
 	if !s.agent.identityUnsaved {
 		m.GossipKeys = s.agent.gossipKeysDigest

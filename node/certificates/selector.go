@@ -66,7 +66,8 @@ func (s *Store) Selector(files *Index, fallback *Certificate, settings Settings)
 	return made
 }
 
-var errNoCertificate = errors.New("no certificate available yet")
+// ErrNoCertificate fails a handshake for which there is no certificate.
+var ErrNoCertificate = errors.New("no certificate available yet")
 
 // Config returns the initial TLS config for connections. During the handshake it is replaced by the selected
 // certificate's config. Its ServerName, which servers do not use, identifies the rules for client certificates.
@@ -79,7 +80,7 @@ func (s *Selector) http3ConfigFor(hello *tls.ClientHelloInfo) (*tls.Config, erro
 	now := time.Now()
 	c := s.find(hello, now)
 	if c == nil {
-		return nil, errNoCertificate
+		return nil, ErrNoCertificate
 	}
 	config := s.serve(c, hello, now).Clone()
 	config.MinVersion, config.NextProtos = tls.VersionTLS13, []string{"h3"}
@@ -93,7 +94,7 @@ func (s *Selector) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	now := time.Now()
 	c := s.find(hello, now)
 	if c == nil {
-		return nil, errNoCertificate
+		return nil, ErrNoCertificate
 	}
 	return withALPNFallback(s.serve(c, hello, now), hello.SupportedProtos), nil
 }
@@ -188,7 +189,7 @@ func (s *Selector) TCPConfig() *tls.Config {
 		now := time.Now()
 		c := s.find(hello, now)
 		if c == nil {
-			return nil, errNoCertificate
+			return nil, ErrNoCertificate
 		}
 		config := s.serve(c, hello, now).Clone()
 		if config.NextProtos = nil; slices.Contains(hello.SupportedProtos, postgresProtocol) {

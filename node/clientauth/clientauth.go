@@ -11,7 +11,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/credentials"
@@ -30,8 +29,8 @@ type Rule struct {
 	SubjectHeader string
 
 	hosts   []string
-	anchors map[string]bool            // the CAs, in DER
-	revoked map[string]map[string]bool // by issuer name and serial number
+	anchors map[string]bool // the CAs, in DER
+	revoked credentials.Revocations
 }
 
 // NewRule compiles an entry. Errors start with the invalid config key.
@@ -58,22 +57,10 @@ func NewRule(entry *resourcev1.ClientAuthRule) (*Rule, error) {
 	for _, block := range credentials.ParsePEM(settings.GetCaPem()) {
 		r.anchors[string(block.DER)] = true
 	}
-	if len(entry.GetCrlPem()) == 0 {
-		return r, nil
-	}
-	lists, err := credentials.ParseCRLs(entry.GetCrlPem())
-	if err != nil {
+
+	var err error
+	if r.revoked, err = credentials.ParseRevocations(entry.GetCrlPem()); err != nil {
 		return nil, fmt.Errorf("crl_file: %w", err)
-	}
-	r.revoked = map[string]map[string]bool{}
-	for _, list := range lists {
-		issuer := string(list.RawIssuer)
-		if r.revoked[issuer] == nil {
-			r.revoked[issuer] = map[string]bool{}
-		}
-		for _, e := range list.RevokedCertificateEntries {
-			r.revoked[issuer][string(e.SerialNumber.Bytes())] = true
-		}
 	}
 	return r, nil
 }
@@ -98,7 +85,7 @@ func (r *Rule) Verify(chains [][]*x509.Certificate) error {
 	for _, chain := range chains {
 		for i, c := range chain {
 			isRoot := i > 0 && bytes.Equal(c.RawIssuer, c.RawSubject) // small CAs reuse the root's serial number
-			if !isRoot && r.isRevoked(c) {
+			if !isRoot && r.revoked.Has(c) {
 				return errRevoked
 			}
 			if r.anchors[string(c.Raw)] {
@@ -107,15 +94,6 @@ func (r *Rule) Verify(chains [][]*x509.Certificate) error {
 		}
 	}
 	return err
-}
-
-func (r *Rule) isRevoked(c *x509.Certificate) bool {
-	serials := r.revoked[string(c.RawIssuer)]
-	if serials == nil {
-		return false
-	}
-	serial := slices.Grow(make([]byte, 0, 32), c.SerialNumber.BitLen()/8+1)
-	return serials[string(c.SerialNumber.FillBytes(serial[:(c.SerialNumber.BitLen()+7)/8]))]
 }
 
 // Rules holds the rules of one listener. The zero value has none. It is immutable once it is in use.
@@ -201,4 +179,23 @@ func (s *Rules) Check(h *Handshake, host []byte) error {
 	default:
 		return rule.Verify(h.Chains)
 	}
+}
+
+// FailureReason classifies the error of a failed handshake, if the client's certificate is the cause.
+// Otherwise it returns "".
+func (s *Rules) FailureReason(state tls.ConnectionState, err error) string {
+	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
+	_, isUnverified := errors.AsType[*tls.CertificateVerificationError](err)
+	required := s.For(ServerName(state.ServerName)).Mode == tls.RequireAndVerifyClientCert
+	switch {
+	case errors.Is(err, errRevoked):
+		return "client_certificate_revoked"
+	case isInvalid && invalid.Reason == x509.Expired:
+		return "client_certificate_expired"
+	case isUnverified, errors.Is(err, errUntrusted):
+		return "client_certificate_untrusted"
+	case required && state.CipherSuite != 0 && len(state.PeerCertificates) == 0:
+		return "client_certificate_missing" // crypto/tls has no type for this error
+	}
+	return ""
 }

@@ -50,6 +50,8 @@ type Engine interface {
 	LeaveLoop()
 	// LoginFilters returns the login filters of all routes for the request's host.
 	LoginFilters() []LoginFilter
+	// LoginVersion returns a number that changes whenever the result of LoginFilters may.
+	LoginVersion() uint64
 }
 
 // Target is the request target, as routed and as forwarded.

@@ -75,6 +75,15 @@ type Restriction interface {
 	LacksCredentials(hasHeader, hasParameter func(name string) bool) bool
 }
 
+// An Identifier is a Restriction that tells backends who the client is. Routes often share a backend, so the
+// proxy also removes its headers from the requests for the owner's other routes of the host.
+type Identifier interface {
+	// IdentityHeaders returns the headers that the filter sets.
+	IdentityHeaders() []string
+	// ReadsHeader reports whether clients send their credentials in a header.
+	ReadsHeader(name string) bool
+}
+
 // A QueryKeyChecker is a Restriction that may accept a key in the query. The proxy redacts the key from logs.
 type QueryKeyChecker interface {
 	// QueryKey returns the name of the query parameter, or "".

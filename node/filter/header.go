@@ -2,7 +2,6 @@ package filter
 
 import (
 	"bytes"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -121,23 +120,51 @@ func (h *Header) Rewrite(name string, edit func(out, value []byte) []byte) {
 
 // MakePrivate prevents shared caches from storing the response.
 func (h *Header) MakePrivate() {
-	var kept []byte
+	kept := make([]byte, 0, 128)
 	for name, value := range h.All {
-		if !http1.EqualFold(name, "cache-control") {
-			continue
-		}
-		for _, d := range cacheDirective.FindAll(value, -1) {
-			key, _, _ := bytes.Cut(d, []byte("="))
-			if !http1.EqualFold(key, "public") && !http1.EqualFold(key, "private") && !http1.EqualFold(key, "s-maxage") {
-				kept = append(append(kept, d...), ", "...)
+		for http1.EqualFold(name, "cache-control") && len(value) > 0 {
+			var directive []byte
+			directive, value = nextDirective(value)
+			key, _, _ := bytes.Cut(directive, []byte("="))
+			shared := http1.EqualFold(key, "public") || http1.EqualFold(key, "s-maxage")
+			if len(key) > 0 && !shared && !http1.EqualFold(key, "private") {
+				kept = append(append(kept, directive...), ", "...)
 			}
 		}
 	}
-	h.DelFunc(func(name []byte) bool { // also CDN-Cache-Control (RFC 9213) and its vendor variants
-		return bytes.HasSuffix(bytes.ToLower(name), []byte("cache-control")) || http1.EqualFold(name, "surrogate-control")
-	})
+
+	h.Del("cache-control")
+	h.DelFunc(overridesCacheControl)
 	h.AddBytes("Cache-Control", append(kept, "private"...))
 }
 
-// cacheDirective matches a Cache-Control directive, whose quoted argument may contain commas.
-var cacheDirective = regexp.MustCompile(`(?:"[^"]*"|[^,\s])+`)
+// MakePrivateUnlessPublic is like MakePrivate, but leaves a public response alone.
+func (h *Header) MakePrivateUnlessPublic() {
+	switch {
+	case h.HasToken("cache-control", "no-store"):
+		h.DelFunc(overridesCacheControl)
+	case !h.HasToken("cache-control", "public") || h.HasToken("cache-control", "private"):
+		h.MakePrivate()
+	}
+}
+
+// overridesCacheControl reports whether some shared caches prefer a header to Cache-Control, as with
+// CDN-Cache-Control (RFC 9213) and its vendor variants.
+func overridesCacheControl(name []byte) bool {
+	const suffix = "-cache-control"
+	return len(name) > len(suffix) && http1.EqualFold(name[len(name)-len(suffix):], suffix) ||
+		http1.EqualFold(name, "surrogate-control") || http1.EqualFold(name, "x-accel-expires")
+}
+
+// nextDirective splits off a Cache-Control directive, whose quoted argument may contain commas.
+func nextDirective(list []byte) (directive, rest []byte) {
+	for i := 0; i < len(list); i++ {
+		switch list[i] {
+		case '"':
+			i += bytes.IndexByte(list[i+1:], '"') + 1
+		case ',', ' ', '\t':
+			return list[:i], list[i+1:]
+		}
+	}
+	return list, nil
+}

@@ -4,6 +4,7 @@ import "bytes"
 
 // The paths that are reserved on a host with a [LoginFilter].
 const (
+	LoginPath    = "/.pyserve/oidc/login"
 	CallbackPath = "/.pyserve/oidc/callback"
 	LogoutPath   = "/.pyserve/oidc/logout"
 )
@@ -21,12 +22,14 @@ type LoginFilter interface {
 	Restriction
 	// Started reports whether a request for a reserved path belongs to a login that this filter started.
 	Started(c *Context) bool
-	// RemoveIdentity removes the headers in which the filter tells backends who the user is.
-	RemoveIdentity(c *Context)
+	// IsAnonymous reports whether a request has no session, and cannot start a login either.
+	IsAnonymous(c *Context) bool
 }
 
 // IsLoginPath reports whether a normalized path is reserved.
-func IsLoginPath(path []byte) bool { return string(path) == CallbackPath || string(path) == LogoutPath }
+func IsLoginPath(path []byte) bool {
+	return string(path) == LoginPath || string(path) == CallbackPath || string(path) == LogoutPath
+}
 
 // IsLoginCookie reports whether a NAME=VALUE pair is a login cookie.
 func IsLoginCookie(cookie []byte) bool {

@@ -37,14 +37,16 @@ type Response struct {
 	// Private makes the proxy mark the response as not storable by shared caches, regardless of later changes to
 	// Cache-Control.
 	Private bool
+	// PrivateUnlessPublic is like Private, but exempts a response whose final Cache-Control is public.
+	PrivateUnlessPublic bool
 
 	// Message is the client-facing text of an Error. Err is the cause, for logs; it may be nil.
 	Message string
 	Err     error
 	// Setting is the config key reported by `pyservectl why`. The default is the filter's key.
 	Setting string
-	// Link, if set, follows the Message of an Error on an HTML page.
-	Link Link
+	// Links follow the Message of an Error, also on a custom error page. The first one is the remedy.
+	Links []Link
 }
 
 // Link is a hyperlink on an error page.

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/route"
 	"github.com/pyserve/pyserve/node/source"
@@ -265,6 +266,9 @@ func (e *Explanation) selectBackend(x *Exchange) *Failure {
 // filtered records the route's request filters in e and runs them until one ends the request, omitting the
 // filters that Explain skips. It returns the failure from sending that filter's response, if any.
 func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
+	if x.route.login != nil {
+		e.Open = append(e.Open, "the provider must allow the redirect URI "+auth.RedirectURI(&x.ctx))
+	}
 	for _, f := range x.route.filters.request {
 		if e.Admission = append(e.Admission, f.key); e.EndedBy != "" || e.skips(x, f.key, f.filter) {
 			continue

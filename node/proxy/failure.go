@@ -68,7 +68,7 @@ type Failure struct {
 	setting string
 	// header holds additional header lines for the error response.
 	header []byte
-	link   filter.Link
+	links  []filter.Link
 
 	// These fields are inputs to the retry policy.
 	unsent    bool // the backend was not reached, or refused is set
@@ -312,7 +312,8 @@ func (x *Exchange) sendError(f *Failure) error {
 		accept := cmp.Or(x.accept, errorpage.Accept(&x.Request))
 		sent = r.Status
 		mediaType, r.Body = errorpage.Default(accept, r.Status, r.Message, string(x.client.RequestID))
-		r.Body = errorpage.AddLink(mediaType, r.Body, f.link)
+		r.Links = f.links
+		r.Body = errorpage.AddLinks(mediaType, r.Body, r.Links)
 	}
 	h.AddContentType(mediaType)
 	h.Add("Cache-Control", "no-store")

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/route"
 	"github.com/pyserve/pyserve/node/source/files"
@@ -44,23 +46,15 @@ const maxCopiedFile = 16 << 10
 // Files returns the route's file source, or nil.
 func (r *Route) Files() *files.Server { return r.files }
 
-// MayShareHost reports whether both routes may match the same host.
-func (r *Route) MayShareHost(other *Route) bool {
-	if r.hosts == "" || other.hosts == "" {
+// MayServeHost reports whether the route matches a host, or a part of a wildcard. "" stands for all hosts.
+func (r *Route) MayServeHost(host string) bool {
+	if r.hosts == "" || host == "" {
 		return true
 	}
-	covers := func(pattern, host string) bool {
-		domain, wildcard := strings.CutPrefix(pattern, "*")
-		return pattern == host || wildcard && strings.HasSuffix(host, domain)
-	}
-	for a := range strings.SplitSeq(r.hosts, ",") {
-		for b := range strings.SplitSeq(other.hosts, ",") {
-			if covers(a, b) || covers(b, a) {
-				return true
-			}
-		}
-	}
-	return false
+	return slices.ContainsFunc(strings.Split(r.hosts, ","), func(own string) bool {
+		a, b := []string{own}, []string{host}
+		return model.CoversHosts(a, b) || model.CoversHosts(b, a)
+	})
 }
 
 // filePath returns path as a file source interprets it, or nil if path has no percent-encoding. Routing

@@ -55,7 +55,7 @@ func (rec *recorder) logAccess(s summary) {
 		Target: rec.loggable(r.RawTarget()), Proto: protocols[rec.client.downstream.Version()],
 		Status: rec.result.status, GRPCStatus: s.grpcStatusName(), Received: s.received, Sent: rec.result.sent,
 		Cache: rec.result.cache.String(), Took: s.took, UpstreamTook: rec.result.upstreamTook,
-		Route: req.routeName(), RequestID: req.client.RequestID, User: req.ctx.User,
+		Route: req.routeName(), RequestID: req.client.RequestID, User: req.ctx.User, ClientSubject: req.client.Subject,
 		UserAgent: r.Get(http1.UserAgent), Referer: rec.loggable(r.Get(http1.Referer)),
 		Class: string(rec.result.class), Retries: max(rec.attempt.number-1, 0), Part: s.part,
 	}

@@ -86,6 +86,8 @@ func (x *Exchange) filterResponse(r *filter.Response) *Failure {
 	// A trusted proxy's cache serves clients of all networks, and Vary cannot name the address.
 	if r.Private || x.client.Trusted && x.route != nil && x.route.hasClients {
 		h.MakePrivate()
+	} else if r.PrivateUnlessPublic {
+		h.MakePrivateUnlessPublic()
 	}
 	if !r.Streamed && r.Status != http.StatusNoContent && r.Status != http.StatusNotModified {
 		h.Buf = http1.AppendContentLength(h.Buf, int64(len(r.Body)))
@@ -141,7 +143,7 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 }
 
 func failureOf(r *filter.Response) *Failure {
-	f := &Failure{Class: ClassClient, Status: r.Status, Message: r.Message, Err: r.Err, setting: r.Setting, link: r.Link}
+	f := &Failure{Class: ClassClient, Status: r.Status, Message: r.Message, Err: r.Err, setting: r.Setting, links: r.Links}
 	f.header = bytes.Clone(r.Header.Buf)
 	if r.Status >= http.StatusInternalServerError {
 		f.Class = ClassOurs

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 
@@ -67,7 +68,10 @@ type Restrictions struct {
 	restricted bool
 	parameters []string // query parameters that may contain an API key of the cluster's routes
 	teamKeys   teamKeys
-	logins     loginRoutes
+	identities identities
+
+	logins       loginRoutes
+	loginVersion uint64
 }
 
 // Add adds a route's restrictions.
@@ -76,7 +80,13 @@ func (s *Restrictions) Add(r *Route) {
 		return
 	}
 	s.restricted = true
-	s.logins.add(r)
+	if r.identifier != nil {
+		s.identities.add(r)
+	}
+	if r.login != nil {
+		s.logins.add(r)
+		s.loginVersion = rand.Uint64()
+	}
 	for _, f := range r.filters.access {
 		keys, ok := f.filter.(filter.QueryKeyChecker)
 		if !ok || keys.QueryKey() == "" || slices.Contains(s.parameters, keys.QueryKey()) {
@@ -92,13 +102,6 @@ func (s *Restrictions) Add(r *Route) {
 
 // Restricts reports whether the route rejects some clients.
 func (r *Route) Restricts() bool { return len(r.filters.access) > 0 || r.refuses() }
-
-// RestrictionsCoveredBy reports whether other has every kind of restriction that r has, on the same listeners.
-func (r *Route) RestrictionsCoveredBy(other *Route) bool {
-	missing := func(f keyed[filter.Restriction]) bool { return other.filters.access.find(f.key) == nil }
-	return slices.Equal(r.listeners, other.listeners) &&
-		(other.refuses() || !r.refuses() && !slices.ContainsFunc(r.filters.access, missing))
-}
 
 // refuses reports whether the route protects its paths by responding to all requests with an error.
 func (r *Route) refuses() bool {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/mirror"
@@ -60,6 +61,7 @@ type Route struct {
 	cache      *cache.Route
 	cors       *cors.Policy
 	login      filter.LoginFilter
+	identifier filter.Identifier
 	errorPages *errorpage.Set
 	files      *files.Server
 
@@ -111,6 +113,7 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, env *Env) (
 	}
 	compiled.cors, compiled.errorPages = filterOf[*cors.Policy](&compiled.filters), filterOf[*errorpage.Set](&compiled.filters)
 	compiled.login = filterOf[filter.LoginFilter](&compiled.filters)
+	compiled.identifier = filterOf[filter.Identifier](&compiled.filters)
 	return compiled, nil
 }
 
@@ -130,6 +133,12 @@ func (r *Route) Mirror() *mirror.Filter { return r.mirror }
 
 // RateLimit returns the route's rate limit, or nil.
 func (r *Route) RateLimit() *ratelimit.Filter { return filterOf[*ratelimit.Filter](&r.filters) }
+
+// Login returns the route's auth.oidc, or nil.
+func (r *Route) Login() *auth.OIDC {
+	login, _ := r.login.(*auth.OIDC)
+	return login
+}
 
 // Name returns the route's name.
 func (r *Route) Name() string { return r.name }

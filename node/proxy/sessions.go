@@ -5,46 +5,53 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/route"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// loginRoutes indexes the routes that have a [filter.LoginFilter] by host name, by a wildcard's suffix such as
-// ".example.com", or by "" if they serve all hosts.
+// hostKeys returns the keys of a route in an index by host: its names, its wildcards' suffixes such as
+// ".example.com", or "" if it serves all hosts.
+func (r *Route) hostKeys() (keys []string) {
+	for host := range strings.SplitSeq(r.hosts, ",") {
+		keys = append(keys, strings.TrimPrefix(string(route.CanonicalHost(nil, []byte(host))), "*"))
+	}
+	return keys
+}
+
+// widerKey returns the next key that matches a canonical host; see [Route.hostKeys].
+func widerKey(key []byte) (_ []byte, ok bool) {
+	if len(key) == 0 {
+		return nil, false
+	}
+	if dot := bytes.IndexByte(key[1:], '.'); dot >= 0 {
+		return key[1+dot:], true
+	}
+	return nil, true
+}
+
+// loginRoutes indexes the routes that have a [filter.LoginFilter] by host key.
 type loginRoutes map[string][]*Route
 
 func (l *loginRoutes) add(r *Route) {
-	if r.login == nil {
-		return
-	}
 	if *l == nil {
 		*l = loginRoutes{}
 	}
-	for host := range strings.SplitSeq(r.hosts, ",") {
-		key := strings.TrimPrefix(string(route.CanonicalHost(nil, []byte(host))), "*")
+	for _, key := range r.hostKeys() {
 		(*l)[key] = append((*l)[key], r)
 	}
 }
 
 // of returns the routes for a canonical host, most specific first. The caller must not modify them.
 func (l loginRoutes) of(host []byte) (routes []*Route) {
-	for {
-		if found := l[string(host)]; routes == nil {
+	for key, ok := host, true; ok; key, ok = widerKey(key) {
+		if found := l[string(key)]; routes == nil {
 			routes = found
 		} else if found != nil {
 			routes = slices.Concat(routes, found)
 		}
-		if len(host) == 0 {
-			return routes
-		}
-		if dot := bytes.IndexByte(host[1:], '.'); dot >= 0 {
-			host = host[1+dot:]
-		} else {
-			host = nil
-		}
 	}
+	return routes
 }
 
 // takeLogin moves the request's login cookies to the filter context if the host has a login. For a reserved path, it
@@ -70,21 +77,27 @@ func (x *Exchange) takeLogin(host, path []byte) *Route {
 	if i := slices.IndexFunc(routes, func(r *Route) bool { return r.login.Started(&x.ctx) }); i >= 0 {
 		return routes[i]
 	}
+	if r := x.returnRoute(host); r != nil && r.login != nil {
+		return r
+	}
 	return slices.MinFunc(routes, func(a, b *Route) int { return len(a.filters.access) - len(b.filters.access) })
 }
 
-// removeIdentities removes the claim headers of the host's logins from a request for a route of the same owner that
-// has no authentication, since both routes often lead to the same backend.
-func (x *Exchange) removeIdentities(host []byte, found *Route) {
-	if x.table.Restrictions.logins == nil || found.filters.access.authenticates() {
-		return
+// returnRoute returns the route of the path in the parameter "return", or nil.
+func (x *Exchange) returnRoute(host []byte) *Route {
+	query, _ := x.Request.Query()
+	target, _ := route.Parameter(query, "return")
+	target, _, _ = bytes.Cut(target, []byte("?"))
+	path, err := route.NormalizePath(nil, target)
+	if err != nil || len(target) == 0 {
+		return nil
 	}
-	for _, r := range x.table.Restrictions.logins.of(host) {
-		if model.TeamOf(r.name) == model.TeamOf(found.name) {
-			r.login.RemoveIdentity(&x.ctx)
-		}
-	}
+	found, _, _ := x.table.find(host, path, &x.routed, nil)
+	return found
 }
+
+// LoginVersion implements [filter.Engine].
+func (x *Exchange) LoginVersion() uint64 { return x.table.Restrictions.loginVersion }
 
 // LoginFilters implements [filter.Engine].
 func (x *Exchange) LoginFilters() (filters []filter.LoginFilter) {

@@ -67,6 +67,9 @@ func (l *Listener) handshake(tcp *socket.Conn, config *tls.Config) *tls.Conn {
 		err = tcp.SetDeadline(time.Time{})
 	}
 	if err != nil {
+		if l.countFailure != nil {
+			l.countFailure(conn.ConnectionState(), err)
+		}
 		l.handshakeFailed(tcp, err)
 		return nil
 	}

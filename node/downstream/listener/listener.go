@@ -83,6 +83,8 @@ type Options struct {
 	Batcher *batch.Batcher
 	// Logger is optional.
 	Logger *slog.Logger
+	// HandshakeFailed, if non-nil, is called concurrently for each failed TLS handshake.
+	HandshakeFailed func(tls.ConnectionState, error)
 	// HandshakeTimeout is the timeout for the TLS handshake and, separately, for the PROXY protocol header.
 	// Zero means 10 s.
 	HandshakeTimeout time.Duration
@@ -138,6 +140,7 @@ type Listener struct {
 	batcher          *batch.Batcher   // may be nil
 	logger           *slog.Logger
 	handshakeTimeout time.Duration
+	countFailure     func(tls.ConnectionState, error) // may be nil
 
 	// mustClosePlain is the mustClose function for non-TLS connections, created once to avoid an allocation per
 	// connection.
@@ -205,6 +208,7 @@ func newListener(socket *socket.Listener, o Options) *Listener {
 		hold:             o.Hold,
 		headerLog:        sharedLogLimiter{logLimiter: logLimiter{every: logInterval}},
 		handshakeTimeout: o.HandshakeTimeout,
+		countFailure:     o.HandshakeFailed,
 		limit:            o.Limit,
 		limitLog:         logLimiter{every: logInterval},
 		idleWorkers:      idleWorkers{timeout: workerIdleTimeout},

@@ -87,6 +87,8 @@ type method interface {
 type traits struct {
 	header, query string               // where clients send credentials; "" if unused
 	keys          *credentials.APIKeys // the valid values of query
+	identity      []string             // the headers that tell backends who the client is
+	sent          []string             // the headers that are listed for an authentication service
 	usesService   bool                 // an authentication service decides, and may need no credentials
 }
 

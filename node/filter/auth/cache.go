@@ -21,9 +21,10 @@ type cache struct {
 
 // verified is a cached result.
 type verified struct {
-	identity   Identity
-	expires    time.Time
-	keyVersion uint64 // for a token, fetchedKeys.version at validation
+	identity Identity
+	expires  time.Time
+	version  uint64 // for a token, fetchedKeys.version; for a session, the login version
+	renew    int64  // for a session, when a page load renews it, in Unix milliseconds
 }
 
 // defaultCacheLimit is the size of a cache on a node without a memory budget.
@@ -31,7 +32,7 @@ const defaultCacheLimit = 16 << 20
 
 // size estimates the memory of v's entry in bytes.
 func (v *verified) size() int64 {
-	const entry, header = 224, 48
+	const entry, header = 232, 48
 	n := entry + len(v.identity.User) + len(v.identity.ID)
 	for _, f := range v.identity.Fields {
 		n += header + len(f.Value)

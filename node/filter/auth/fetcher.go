@@ -3,6 +3,8 @@ package auth
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -44,6 +46,22 @@ func newFetcher(logger *slog.Logger) *fetcher {
 	return f
 }
 
+// clientFor returns a client that trusts only the CAs in a PEM bundle, or the system's if it is empty.
+func (f *fetcher) clientFor(bundle []byte) (*http.Client, error) {
+	if len(bundle) == 0 {
+		return f.client, nil
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(bundle) {
+		return nil, errors.New("ca_file: no valid certificate found")
+	}
+
+	transport := f.client.Transport.(*http.Transport).Clone()
+	transport.TLSClientConfig = &tls.Config{RootCAs: roots}
+	transport.DisableKeepAlives = true // nothing closes this client, and its requests are rare
+	return &http.Client{Transport: transport, CheckRedirect: checkRedirect}, nil
+}
+
 func checkRedirect(next *http.Request, via []*http.Request) error {
 	switch {
 	case len(via) > maxRedirects:
@@ -74,17 +92,17 @@ func (f *fetcher) start(work func()) bool {
 }
 
 // fetch downloads the keys of a remote source.
-func (f *fetcher) fetch(source keySource) (_ *fetchedKeys, err error) {
+func (f *fetcher) fetch(client *http.Client, source keySource) (_ *fetchedKeys, err error) {
 	ctx, cancel := pausable.WithTimeout(f.ctx, fetchTimeout)
 	defer cancel()
 	result, jwksURL := &fetchedKeys{}, source.jwksURL
 	if source.discoveryURL != "" {
-		if result.metadata, err = f.discover(ctx, source.discoveryURL); err != nil {
+		if result.metadata, err = discover(ctx, client, source.discoveryURL); err != nil {
 			return nil, fmt.Errorf("OIDC discovery: %w", err)
 		}
 		jwksURL = result.metadata.JWKSURI
 	}
-	body, err := f.get(ctx, jwksURL, http.Header{"Accept": {"application/jwk-set+json, application/json"}})
+	body, err := get(ctx, client, jwksURL, http.Header{"Accept": {"application/jwk-set+json, application/json"}})
 	if err != nil {
 		return nil, fmt.Errorf("fetch key set: %w", err)
 	}
@@ -103,13 +121,17 @@ type metadata struct {
 	Token         string `json:"token_endpoint"`
 	UserInfo      string `json:"userinfo_endpoint"`
 	EndSession    string `json:"end_session_endpoint"`
-	AuthMethods   any    `json:"token_endpoint_auth_methods_supported"` // any, so that a malformed list cannot break auth.jwt
+
+	// These have the type any, so that a malformed value cannot break auth.jwt.
+	AuthMethods any `json:"token_endpoint_auth_methods_supported"`
+	Prompts     any `json:"prompt_values_supported"`
+	SendsIssuer any `json:"authorization_response_iss_parameter_supported"` // RFC 9207
 }
 
 // discover reads provider metadata. The issuer need not be a prefix of the configured URL: nodes often reach a provider
 // at an internal address.
-func (f *fetcher) discover(ctx context.Context, discoveryURL string) (m metadata, err error) {
-	body, err := f.get(ctx, discoveryURL, http.Header{"Accept": {"application/json"}})
+func discover(ctx context.Context, client *http.Client, discoveryURL string) (m metadata, err error) {
+	body, err := get(ctx, client, discoveryURL, http.Header{"Accept": {"application/json"}})
 	if err != nil {
 		return m, err
 	}
@@ -129,13 +151,13 @@ func (f *fetcher) discover(ctx context.Context, discoveryURL string) (m metadata
 }
 
 // get returns the body of a 200 response.
-func (f *fetcher) get(ctx context.Context, url string, header http.Header) ([]byte, error) {
+func get(ctx context.Context, client *http.Client, url string, header http.Header) ([]byte, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
 	}
 	request.Header = header
-	response, err := f.client.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,8 @@ package auth
 import (
 	"cmp"
 	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -34,6 +36,17 @@ func (p *Policy) Authenticates() bool { return true }
 func (p *Policy) LacksCredentials(hasHeader, hasParameter func(name string) bool) bool {
 	t := p.traits()
 	return !t.usesService && !(t.header != "" && hasHeader(t.header)) && !(t.query != "" && hasParameter(t.query))
+}
+
+// IdentityHeaders implements [filter.Identifier].
+func (p *Policy) IdentityHeaders() []string { return p.traits().identity }
+
+// ReadsHeader implements [filter.Identifier].
+func (p *Policy) ReadsHeader(name string) bool {
+	t := p.traits()
+	same := func(own string) bool { return strings.EqualFold(own, name) }
+	return same(t.header) || slices.ContainsFunc(t.sent, same) ||
+		slices.ContainsFunc(t.identity, same) // a service may read it; the policy then replaces it
 }
 
 // QueryKey implements [filter.QueryKeyChecker].

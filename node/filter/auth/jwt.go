@@ -26,6 +26,7 @@ const bearerChallenge = `Bearer realm=""`
 type jwtAuth struct {
 	settings *resourcev1.JwtAuth
 	issuers  []string // empty if unset
+	headers  []string // of claim_headers
 	parser   *jwt.Parser
 	keys     *keySet // shared by policies with the same key source
 	valid    *cache
@@ -33,29 +34,37 @@ type jwtAuth struct {
 }
 
 func (s *Set) newJWT(m *resourcev1.JwtAuth, file func(string) ([]byte, error)) (*jwtAuth, error) {
-	source := keySource{jwksURL: m.GetJwksUrl(), discoveryURL: m.GetDiscoveryUrl(), file: m.GetJwksFile()}
+	source := keySource{jwksURL: m.GetJwksUrl(), discoveryURL: m.GetDiscoveryUrl(), file: m.GetJwksFile(), ca: string(m.GetCaPem())}
 	keys, err := s.keySets.get(source, func() (*keySet, error) {
 		if source.isRemote() {
-			return &keySet{source: source, fetcher: s.fetcher}, nil
+			client, err := s.fetcher.clientFor(m.GetCaPem())
+			return &keySet{source: source, fetcher: s.fetcher, client: client}, err
 		}
 		text, err := file(source.file)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("jwks_file: %w", err)
 		}
 		keys, _, err := credentials.ParseTokenKeys(text, false)
-		return staticKeySet(keys), err
+		if err != nil {
+			return nil, fmt.Errorf("jwks_file: %w", err)
+		}
+		return staticKeySet(keys), nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("jwks_file: %w", err)
+		return nil, err
 	}
+
 	j := &jwtAuth{settings: m, issuers: m.GetIssuers(), parser: s.tokenParser, keys: keys, valid: s.tokens, cacheKey: newHashKey()}
 	if m.GetIssuer() != "" {
 		j.issuers = []string{m.GetIssuer()}
 	}
+	for _, h := range m.GetClaimHeaders() {
+		j.headers = append(j.headers, h.GetHeader())
+	}
 	return j, nil
 }
 
-func (j *jwtAuth) traits() traits { return traits{header: "authorization"} }
+func (j *jwtAuth) traits() traits { return traits{header: "authorization", identity: j.headers} }
 
 func (j *jwtAuth) authenticate(r *Request) (Identity, *Refusal) {
 	token, err := authorization(r, "bearer")
@@ -68,7 +77,7 @@ func (j *jwtAuth) authenticate(r *Request) (Identity, *Refusal) {
 		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Message: "The token could not be verified.", Err: err}
 	}
 	hash := j.cacheKey.hash(token)
-	if cached, ok := j.valid.get(hash); ok && cached.keyVersion == keys.version && now.Before(cached.expires) {
+	if cached, ok := j.valid.get(hash); ok && cached.version == keys.version && now.Before(cached.expires) {
 		return cached.identity, nil
 	}
 	claims, keys, err := j.verifyOrRefresh(token, maxToken, keys, now)
@@ -81,7 +90,7 @@ func (j *jwtAuth) authenticate(r *Request) (Identity, *Refusal) {
 	}
 	identity, refusal := j.authorize(claims)
 	if refusal == nil {
-		j.valid.put(hash, verified{identity, expires, keys.version}, now)
+		j.valid.put(hash, verified{identity: identity, expires: expires, version: keys.version}, now)
 	}
 	return identity, refusal
 }
@@ -144,8 +153,12 @@ func numericDate(claim any) (float64, bool) {
 // authorize checks the required claims and builds the claim headers.
 func (j *jwtAuth) authorize(claims map[string]any) (Identity, *Refusal) {
 	for _, c := range j.settings.GetClaims() {
-		if !satisfies(claims, c) {
-			return Identity{}, forbidden(scopeChallenge(c), fmt.Errorf("claim %s has none of the required values", c.GetName()))
+		switch {
+		case findClaim(claims, c.GetName()) == nil:
+			return Identity{}, forbidden(scopeChallenge(c), fmt.Errorf("claim %s is missing", c.GetName()))
+		case !satisfies(claims, c):
+			err := fmt.Errorf("claim %s has none of the required values, but other values", c.GetName())
+			return Identity{}, forbidden(scopeChallenge(c), err)
 		}
 	}
 	subject, _ := claims["sub"].(string)
@@ -218,12 +231,24 @@ func findClaim(claims map[string]any, name string) any {
 }
 
 // claimValues returns the values of the named claim. Scopes are space-separated (RFC 8693 section 4.2).
-func claimValues(claims map[string]any, name string) []string {
+// The values of an object are the keys of its non-empty objects, as in the roles of Zitadel.
+func claimValues(claims map[string]any, name string) (values []string) {
 	claim := findClaim(claims, name)
 	if text, ok := claim.(string); ok && isScope(name) {
 		return strings.Fields(text)
 	}
-	return claimStrings(claim)
+	object, ok := claim.(map[string]any)
+	if !ok {
+		return claimStrings(claim)
+	}
+
+	for key, value := range object {
+		if inner, _ := value.(map[string]any); len(inner) > 0 {
+			values = append(values, key)
+		}
+	}
+	slices.Sort(values)
+	return values
 }
 
 // claimStrings converts a scalar claim, or the scalar elements of an array claim, to strings.
@@ -231,6 +256,8 @@ func claimStrings(claim any) []string {
 	switch claim := claim.(type) {
 	case string:
 		return []string{claim}
+	case []string:
+		return claim
 	case json.Number:
 		return []string{claim.String()}
 	case bool:

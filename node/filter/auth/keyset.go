@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,8 +24,8 @@ const (
 	maxStaleAge = 24 * time.Hour
 )
 
-// keySource identifies a key set. Exactly one field is set.
-type keySource struct{ jwksURL, discoveryURL, file string }
+// keySource identifies a key set. Exactly one of the first three fields is set.
+type keySource struct{ jwksURL, discoveryURL, file, ca string }
 
 func (s keySource) isRemote() bool { return s.jwksURL != "" || s.discoveryURL != "" }
 
@@ -32,6 +33,7 @@ func (s keySource) isRemote() bool { return s.jwksURL != "" || s.discoveryURL !=
 type keySet struct {
 	source  keySource
 	fetcher *fetcher
+	client  *http.Client                // for all of the issuer's endpoints
 	current atomic.Pointer[fetchedKeys] // nil before the first successful fetch
 
 	mu        sync.Mutex    // guards the fields below
@@ -101,7 +103,7 @@ func (s *keySet) startFetch(now time.Time) <-chan struct{} {
 }
 
 func (s *keySet) fetch() {
-	next, err := s.fetcher.fetch(s.source)
+	next, err := s.fetcher.fetch(s.client, s.source)
 	if err != nil {
 		s.fetcher.logger.Warn("cannot fetch JWT signing keys", "url", cmp.Or(s.source.jwksURL, s.source.discoveryURL),
 			"error", err)

@@ -125,7 +125,7 @@ const (
 	maxCookieValue = 3900
 	// maxSessionCookies limits a session that does not fit in one cookie. Only claim_headers can make it that large.
 	maxSessionCookies = 4
-	// minCompressed is the size in bytes from which a session is compressed.
+	// minCompressed is the size in bytes from which a session or a return URL is compressed.
 	minCompressed = 1 << 10
 )
 
@@ -149,32 +149,41 @@ func (j *cookieJar) session(client string) (*session, error) {
 	if err != nil {
 		return nil, errors.New("invalid session cookie: it is altered, is for another host, or predates a key rotation")
 	}
-	var from io.Reader = bytes.NewReader(data[1:])
-	if data[0] == compressed {
-		from = flate.NewReader(from)
-	}
 	s := &session{}
-	return s, json.NewDecoder(from).Decode(s)
+	return s, json.NewDecoder(unpack(data)).Decode(s)
 }
 
-// Values of the first byte of an encoded session.
+// Values of the first byte of packed data.
 const plain, compressed = 'j', 'z'
 
-// setSession replaces the session of o's client.
-func (j *cookieJar) setSession(o *OIDC, s *session, lifetime time.Duration) error {
-	data, err := json.Marshal(s)
-	if err != nil {
-		return err
+// pack compresses data if it is long.
+func pack(data []byte) []byte {
+	if len(data) < minCompressed {
+		return append([]byte{plain}, data...)
 	}
-	encoded := append([]byte{plain}, data...)
-	if len(data) >= minCompressed {
-		out := bytes.NewBuffer([]byte{compressed})
-		w, _ := flate.NewWriter(out, flate.DefaultCompression) // neither the level nor the buffer can fail
-		w.Write(data)
-		w.Close()
-		encoded = out.Bytes()
+	out := bytes.NewBuffer([]byte{compressed})
+	w, _ := flate.NewWriter(out, flate.DefaultCompression) // neither the level nor the buffer can fail
+	w.Write(data)
+	w.Close()
+	return out.Bytes()
+}
+
+// unpack reverses pack.
+func unpack(data []byte) io.Reader {
+	if data[0] == compressed {
+		return flate.NewReader(bytes.NewReader(data[1:]))
 	}
-	text := j.seal(o.route, "session "+o.client, encoded)
+	return bytes.NewReader(data[1:])
+}
+
+// sealSession returns the value of a session's cookies.
+func (j *cookieJar) sealSession(o *OIDC, s *session) string {
+	data, _ := json.Marshal(s) // strings and numbers always marshal
+	return j.seal(o.route, "session "+o.client, pack(data))
+}
+
+// setSession replaces the session of o's client with a result of sealSession.
+func (j *cookieJar) setSession(o *OIDC, text string, lifetime time.Duration) error {
 	if limit := maxSessionCookies * maxCookieValue; len(text) > limit {
 		return fmt.Errorf("the session needs %d bytes of cookies (limit %d): remove a claim from claim_headers", len(text), limit)
 	}

@@ -71,10 +71,12 @@ func (p *oidcPolicy) redeem(l *loginState, code, issuer string, n needs) (*sessi
 	case err != nil:
 		return nil, err
 	case code == "":
-		return nil, &loginError{http.StatusBadRequest, errors.New("the code parameter is missing")}
+		return nil, &loginError{http.StatusBadRequest, invalidCallback, errors.New("the code parameter is missing")}
 	case issuer != "" && issuer != keys.metadata.Issuer && !strings.Contains(keys.metadata.Issuer, tenantVariable):
-		return nil, &loginError{http.StatusBadRequest, fmt.Errorf("the response comes from another issuer, %+.100q", issuer)}
+		err := fmt.Errorf("the response comes from another issuer, %+.100q", issuer)
+		return nil, &loginError{http.StatusBadRequest, invalidCallback, err}
 	}
+
 	ctx, cancel := pausable.WithTimeout(p.set.fetcher.ctx, fetchTimeout)
 	defer cancel()
 	token, err := p.exchange(ctx, keys, l, code)
@@ -84,35 +86,59 @@ func (p *oidcPolicy) redeem(l *loginState, code, issuer string, n needs) (*sessi
 	idToken, _ := token.Extra("id_token").(string)
 	claims, err := p.verifyIDToken(idToken, keys, l.Nonce)
 	if err != nil {
-		return nil, &loginError{http.StatusForbidden, fmt.Errorf("invalid ID token: %w", err)}
+		return nil, &loginError{http.StatusForbidden, invalidIDToken, fmt.Errorf("invalid ID token: %w", err)}
 	}
+	if issuer == "" && keys.metadata.SendsIssuer == true {
+		p.warnIssuer.Do(func() {
+			p.set.fetcher.logger.Warn("the provider advertises the iss parameter (RFC 9207), but omitted it in a login",
+				"url", p.settings.GetDiscoveryUrl())
+		})
+	}
+
+	s := n.newSession(claims, time.Now())
 	if endpoint := keys.metadata.UserInfo; n.missingFrom(claims) && p.isEndpoint(endpoint) {
-		if claims, err = p.addUserInfo(ctx, endpoint, token.AccessToken, claims); err != nil {
+		// AD FS and Entra ID may reject the access token there, although the ID token is sufficient.
+		if claims, err = p.addUserInfo(ctx, endpoint, token.AccessToken, claims); err == nil {
+			s = n.newSession(claims, time.Now())
+		} else if !s.serves(p) {
 			return nil, &providerError{"the provider's UserInfo endpoint failed", err}
 		}
 	}
-	s := n.newSession(claims, time.Now())
+
 	s.Login = l.Nonce
-	if strings.HasSuffix(keys.metadata.EndSession, "/v1/logout") { // Okta requires id_token_hint
+	if end := keys.metadata.EndSession; p.isEndpoint(end) && p.settings.GetLogoutUrl() == "" {
 		s.IDToken = idToken
+		s.needsIDToken = strings.HasSuffix(end, "/v1/logout") // Okta
 	}
 	return s, nil
+}
+
+// accountPrompt returns the prompt parameter that lets the user change the account.
+func (m *metadata) accountPrompt() string {
+	if prompts := claimStrings(m.Prompts); len(prompts) > 0 && !slices.Contains(prompts, "select_account") {
+		return "login"
+	}
+	return "select_account"
 }
 
 // exchange calls the token endpoint. The metadata lists the provider's authentication methods, but not the method that
 // the client is registered for, so it tries both. oauth2.AuthStyleAutoDetect would also retry after other errors, and
 // then report the wrong cause.
 func (p *oidcPolicy) exchange(ctx context.Context, keys *fetchedKeys, l *loginState, code string) (*oauth2.Token, error) {
-	ctx = context.WithValue(ctx, oauth2.HTTPClient, p.set.fetcher.client)
+	ctx = context.WithValue(ctx, oauth2.HTTPClient, p.tokens.keys.client)
 	config, styles := p.config(keys, l), []oauth2.AuthStyle{oauth2.AuthStyleInHeader, oauth2.AuthStyleInParams}
 	methods := claimStrings(keys.metadata.AuthMethods)
 	if slices.Contains(methods, "client_secret_post") && !slices.Contains(methods, "client_secret_basic") {
 		styles = styles[1:]
+	} else if p.secretInBody.Load() { // so that a bad code does not look like a bad secret
+		slices.Reverse(styles)
 	}
+
 	var rejected error
 	for _, config.Endpoint.AuthStyle = range styles {
 		token, err := config.Exchange(ctx, code, oauth2.VerifierOption(l.Verifier))
 		if err == nil {
+			p.secretInBody.Store(config.Endpoint.AuthStyle == oauth2.AuthStyleInParams)
 			return token, nil
 		}
 		e, ok := errors.AsType[*oauth2.RetrieveError](err) // its text can include the response body
@@ -124,15 +150,20 @@ func (p *oidcPolicy) exchange(ctx context.Context, keys *fetchedKeys, l *loginSt
 		case e.ErrorCode == "invalid_client", e.ErrorCode == "unauthorized_client", e.Response.StatusCode == http.StatusUnauthorized:
 			rejected = cmp.Or(rejected, fmt.Errorf("the provider rejected client_id or the client secret with %s", cause))
 		case rejected != nil && e.ErrorCode != "redirect_uri_mismatch": // the first attempt may have used up the code
-			return nil, fmt.Errorf("%w, and then responded with %s", rejected, cause)
-		case e.ErrorCode == "invalid_grant", e.ErrorCode == "redirect_uri_mismatch":
-			return nil, &loginError{http.StatusBadRequest, fmt.Errorf("the provider rejected the code with %s; it has expired "+
-				"or was already used, or the redirect URI %s is not registered", cause, config.RedirectURL)}
+			err := fmt.Errorf("%w, and then responded with %s", rejected, cause)
+			return nil, &loginError{http.StatusBadGateway, clientRejected, err}
+		case e.ErrorCode == "redirect_uri_mismatch":
+			err := fmt.Errorf("the provider rejected the redirect URI %s with %s", config.RedirectURL, cause)
+			return nil, &loginError{http.StatusBadRequest, clientRejected, err}
+		case e.ErrorCode == "invalid_grant", e.ErrorCode == "invalid_request":
+			err := fmt.Errorf("the provider rejected the code with %s; it has expired or was already used, "+
+				"or the redirect URI is not registered", cause)
+			return nil, &loginError{http.StatusBadRequest, codeRejected, err}
 		default:
 			return nil, fmt.Errorf("the provider's token endpoint responded with %s", cause)
 		}
 	}
-	return nil, rejected
+	return nil, &loginError{http.StatusBadGateway, clientRejected, rejected}
 }
 
 // describe quotes an OAuth error for a page or a log.
@@ -178,7 +209,8 @@ func (p *oidcPolicy) verifyIDToken(token string, keys *fetchedKeys, nonce string
 
 // addUserInfo returns the ID token's claims, completed by the UserInfo endpoint (OpenID Connect Core 1.0 section 5.3).
 func (p *oidcPolicy) addUserInfo(ctx context.Context, endpoint, accessToken string, claims map[string]any) (map[string]any, error) {
-	body, err := p.set.fetcher.get(ctx, endpoint, http.Header{"Accept": {"application/json"}, "Authorization": {"Bearer " + accessToken}})
+	header := http.Header{"Accept": {"application/json"}, "Authorization": {"Bearer " + accessToken}}
+	body, err := get(ctx, p.tokens.keys.client, endpoint, header)
 	if err != nil {
 		return nil, err
 	}
@@ -197,6 +229,10 @@ func (p *oidcPolicy) addUserInfo(ctx context.Context, endpoint, accessToken stri
 
 // logoutURL returns the URL that ends the user's session at the provider, or "" if there is none or it is unavailable.
 func (p *oidcPolicy) logoutURL(s *session) string {
+	if given := p.settings.GetLogoutUrl(); given != "" {
+		return given
+	}
+
 	keys, err := p.provider()
 	if err != nil || !p.isEndpoint(keys.metadata.EndSession) {
 		return ""

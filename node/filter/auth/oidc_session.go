@@ -22,7 +22,18 @@ type session struct {
 	Filtered []string `json:"filtered,omitempty"`
 	// Needs is the digest of the needs for which Claims was built.
 	Needs   string `json:"needs"`
-	IDToken string `json:"id_token,omitempty"` // only if the provider requires it for the logout
+	IDToken string `json:"id_token,omitempty"` // the hint for the logout
+
+	needsIDToken bool // the provider cannot log out without the hint; not stored
+}
+
+// end returns when the session expires for a policy.
+func (s *session) end(p *oidcPolicy) time.Time { return time.UnixMilli(s.Issued).Add(p.lifetime) }
+
+// serves reports whether p admits the session, with a value for each of its claim headers.
+func (s *session) serves(p *oidcPolicy) bool {
+	identity, err := p.authorize(s)
+	return err == nil && !slices.ContainsFunc(identity.Fields, func(f Field) bool { return f.Value == nil })
 }
 
 // addSubjectClaim makes sub available to routes that did not use it at the time of the login.
@@ -49,7 +60,7 @@ func (s *session) lacksClaimsFor(p *oidcPolicy) bool {
 			return true
 		}
 	}
-	return p.needsVerifiedEmail && incomplete("email_verified")
+	return p.needsVerifiedEmail && incomplete("email_verified") || len(p.settings.GetEmailDomains()) > 0 && incomplete("email")
 }
 
 // needs is the union of what the routes that share a session require from a login. One login must serve all of them,
@@ -60,7 +71,9 @@ type needs struct {
 	Accepted map[string]map[string]bool
 	// Forwarded holds the claims whose values are all needed.
 	Forwarded map[string]bool
-	lifetime  time.Duration
+
+	lifetime time.Duration
+	policies []*oidcPolicy
 }
 
 // needs returns the needs of the routes that have p's client and serve the request's host.
@@ -92,6 +105,10 @@ func (n *needs) add(p *oidcPolicy) {
 		use(h.GetClaim())
 		n.Forwarded[h.GetClaim()] = true
 	}
+	if len(p.settings.GetEmailDomains()) > 0 {
+		use("email")
+		n.Forwarded["email"] = true
+	}
 	if p.needsVerifiedEmail {
 		use("email_verified", "false")
 	}
@@ -99,6 +116,23 @@ func (n *needs) add(p *oidcPolicy) {
 		n.Scopes[scope] = true
 	}
 	n.lifetime = max(n.lifetime, p.lifetime)
+	n.policies = append(n.policies, p)
+}
+
+// renewal returns the time from which a new login would help one of the routes, and a text that identifies
+// the cause. Only a page load can renew a session, so it does that for the routes of its scripts too.
+func (n needs) renewal(s *session) (at time.Time, cause string) {
+	digest := n.digest()
+	at = time.UnixMilli(s.Issued).Add(n.lifetime)
+	for _, p := range n.policies {
+		if s.Needs != digest && (s.lacksClaimsFor(p) || !s.serves(p)) {
+			return time.UnixMilli(0), digest
+		}
+		if _, err := p.authorize(s); err == nil && s.end(p).Before(at) {
+			at = s.end(p)
+		}
+	}
+	return at, s.Login
 }
 
 func (n needs) digest() string {

@@ -205,7 +205,9 @@ func TestInvalidCallbacks(t *testing.T) {
 	w.provider.Set(behavior{ReusableCodes: true})
 	callback = stranger.Authorize(wiki + "/")
 	stranger.Expect(callback, 302)
-	stranger.Expect(callback, 400, "already complete")
+	if again := stranger.Expect(callback, 302); again.Location != wiki+"/" || again.Header["Set-Cookie"] != nil {
+		t.Errorf("a completed login: got %+v, want a redirect to its page without a new session", again)
+	}
 	stranger.Get(wiki + filter.LogoutPath)
 	stranger.Expect(callback, 400, "another browser")
 }
@@ -299,7 +301,9 @@ func TestSessionExpires(t *testing.T) {
 	if took := time.Since(began); took < 200*time.Millisecond {
 		t.Errorf("the session expired after %v, want 200ms", took)
 	}
-	b.Expect(wiki+"/", 200)
+	if got := b.Get(wiki+"/", script...).Status; got != 200 {
+		t.Errorf("the route with the longer session: got %d, want 200", got)
+	}
 }
 
 func randomGroups(n int) (groups []string) {
@@ -333,6 +337,7 @@ func TestRoutesShareASession(t *testing.T) {
 		w.site("/role", `claims: {name: "role" values: "boss"}`), w.site("/name", `claim_headers: {header: "X-User" claim: "name"}`),
 		w.site("/sub", `claim_headers: {header: "X-User" claim: "sub"}`))
 	b.Proxy = changed.Address
+	b.Expect(wiki+"/", 302) // a renewal for the other routes, which the user abandons
 	b.Expect(wiki+"/", 200)
 	b.Expect(wiki+"/sub", 200, `user=["`)
 	b.Expect(wiki+"/role", 403)
@@ -355,8 +360,7 @@ func TestManyGroupsInAHeader(t *testing.T) {
 
 	w.provider.Set(ann)
 	second := oidctest.NewBrowser(t, p.Address)
-	callback := second.Authorize(wiki + "/")
-	maps.Copy(b.Cookies, second.Cookies)
+	callback := b.Authorize(wiki + filter.LoginPath)
 	if b.Expect(callback, 302); len(sessionCookies(b)) != 1 {
 		t.Errorf("after a smaller session: got cookies %v, want one", sessionCookies(b))
 	}
@@ -386,7 +390,7 @@ func TestProviderVariants(t *testing.T) {
 		"Entra ID": {behavior{
 			Metadata: object{"issuer": "https://entra.test/{tenantid}/v2.0", "end_session_endpoint": "https://entra.test/logout?p=1"},
 			Claims:   object{"iss": "https://entra.test/42/v2.0", "tid": "42"},
-		}, "https://entra.test/logout?client_id=wiki&p=1"},
+		}, "https://entra.test/logout?client_id=wiki&id_token_hint=ey"},
 		"Okta": {behavior{Metadata: object{"end_session_endpoint": "https://okta.test/oauth2/v1/logout"}},
 			"https://okta.test/oauth2/v1/logout?client_id=wiki&id_token_hint=ey"},
 		"trailing slash":             {behavior{Metadata: object{"issuer": "https://a.test/"}, Claims: object{"iss": "https://a.test/"}}, ""},

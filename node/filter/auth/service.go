@@ -62,7 +62,9 @@ func newForwardAuth(m *resourcev1.ForwardAuth, connection http.RoundTripper) (*f
 	return &forwardAuth{url: u, sent: m.GetRequestHeaders(), kept: m.GetResponseHeaders(), connection: connection}, nil
 }
 
-func (f *forwardAuth) traits() traits { return traits{usesService: true} }
+func (f *forwardAuth) traits() traits {
+	return traits{usesService: true, identity: f.kept, sent: f.sent}
+}
 
 func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 	ctx, cancel := pausable.WithTimeout(context.Background(), serviceTimeout)

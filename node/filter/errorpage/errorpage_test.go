@@ -75,3 +75,22 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestAddLinks(t *testing.T) {
+	links := []filter.Link{{Text: "Log in", URL: "/in?a&b"}}
+	const anchor = `<p><a href="/in?a&amp;b">Log in</a></p>`
+	for _, c := range []struct{ mediaType, page, want string }{
+		{"text/html", "<BODY>no</BODY >\n", "<BODY>no" + anchor + "</BODY >\n"},
+		{"text/html", "no", "no" + anchor},
+		{"text/plain", "no", "no\nLog in: /in?a&b\n"},
+		{"application/json", `{"a": {}}`, `{"a": {},"login_url":"/in?a&b"}`},
+		{"application/json", `{ }`, `{ "login_url":"/in?a&b"}`},
+		{"application/json", `{"login_url": "/own"}`, `{"login_url": "/own"}`},
+		{"application/json", `[{}]`, `[{}]`},
+		{"application/json", `null`, `null`},
+	} {
+		if got := string(AddLinks(c.mediaType, []byte(c.page), links)); got != c.want {
+			t.Errorf("%s: got %s, want %s", c.page, got, c.want)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"html"
 	"net/http"
+	"regexp"
 	"slices"
 
 	"github.com/pyserve/pyserve/node/filter"
@@ -18,15 +19,44 @@ func Default(accept string, status int, message, requestID string) (mediaType st
 	return mediaType, defaultBody(mediaType, status, message, requestID)
 }
 
-// AddLink adds a link to a body that Default has returned. Only HTML bodies change.
-func AddLink(mediaType string, body []byte, link filter.Link) []byte {
-	if mediaType != "text/html" || link.URL == "" {
+// AddLinks adds links to an error body. A JSON object gets only the first one, as login_url.
+func AddLinks(mediaType string, body []byte, links []filter.Link) []byte {
+	if len(links) == 0 {
 		return body
 	}
-	const next = "<p><small>"
-	return bytes.Replace(body, []byte(next),
-		fmt.Appendf(nil, `<p><a href="%s">%s</a></p>%s`, html.EscapeString(link.URL), html.EscapeString(link.Text), next), 1)
+
+	var text []byte
+	at := len(body)
+	switch mediaType {
+	case "text/html":
+		for _, link := range links {
+			text = fmt.Appendf(text, `<p><a href="%s">%s</a></p>`, html.EscapeString(link.URL), html.EscapeString(link.Text))
+		}
+		if end := bodyEnd.FindIndex(body); end != nil {
+			at = end[0]
+		}
+	case "application/json":
+		var members map[string]json.RawMessage
+		if json.Unmarshal(body, &members) != nil || members == nil || members["login_url"] != nil {
+			return body
+		}
+		if len(members) > 0 {
+			text = append(text, ',')
+		}
+		text = fmt.Appendf(text, `"login_url":%q`, links[0].URL) // a URL is printable ASCII
+		at = bytes.LastIndexByte(body, '}')
+	default:
+		if !bytes.HasSuffix(body, []byte("\n")) {
+			text = append(text, '\n')
+		}
+		for _, link := range links {
+			text = fmt.Appendf(text, "%s: %s\n", link.Text, link.URL)
+		}
+	}
+	return slices.Concat(body[:at], text, body[at:])
 }
+
+var bodyEnd = regexp.MustCompile(`(?i)</body\s*>`)
 
 func defaultBody(kind string, status int, message, id string) []byte {
 	switch kind {
@@ -63,6 +93,7 @@ func (s *Set) FilterResponse(c *filter.Context, r *filter.Response) error {
 	r.Header.DelFunc(describesBody)
 	r.Header.AddContentType(page.Type)
 	r.Streamed, r.Body = false, page.Append(nil, r.Status, string(c.Client.RequestID))
+	r.Body = AddLinks(page.Type, r.Body, r.Links)
 	return nil
 }
 

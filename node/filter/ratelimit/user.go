@@ -38,7 +38,7 @@ var errLogins = errors.New("too many failed logins from the client's address")
 func (f *Filter) checkLogins(c *filter.Context) *filter.Response {
 	v, now := filter.State[verdict](c), Clock(c.Start)
 	failed, anonymous := loginKeys(c)
-	state, ok := f.logins.Check(failed, now, func() bool { return true })
+	state, ok := f.logins.Check(failed, now, func() bool { return f.mayGuess(c) })
 	if ok {
 		state, ok = f.logins.Check(anonymous, now, func() bool { return f.isAnonymous(c) })
 	}
@@ -57,12 +57,22 @@ func (f *Filter) countLogin(c *filter.Context, r *filter.Response) {
 	case r.Status >= http.StatusInternalServerError: // the credentials were not checked
 	case f.isAnonymous(c):
 		f.logins.Charge(anonymous, Clock(c.Start))
-	default:
+	case f.mayGuess(c):
 		f.logins.Charge(failed, Clock(c.Start))
 	}
 }
 
+// mayGuess reports whether a request's credentials could be a guess. A session cookie cannot be.
+func (f *Filter) mayGuess(c *filter.Context) bool {
+	_, hasSessions := f.auth.(filter.LoginFilter)
+	return !hasSessions || string(c.Target.Path) == filter.CallbackPath
+}
+
 func (f *Filter) isAnonymous(c *filter.Context) bool {
+	if login, ok := f.auth.(filter.LoginFilter); ok {
+		return login.IsAnonymous(c)
+	}
+
 	hasHeader := func(name string) bool { return c.Request.Lookup(name, 0) >= 0 }
 	hasParameter := func(name string) bool {
 		query, _ := c.Request.Query()

@@ -43,6 +43,8 @@ type Server struct {
 	Tunnels *tunnel.Set
 	// AccessLog may be nil.
 	AccessLog *accesslog.Log
+	// HandshakeFailed, if non-nil, is called for each failed TLS handshake.
+	HandshakeFailed func(tls.ConnectionState, error)
 }
 
 // conn holds the state of a client connection until its tunnel starts.
@@ -207,6 +209,9 @@ func (c *conn) handshake(timeout time.Duration) (*tls.Conn, error) {
 		return nil, err
 	}
 	if err := secured.Handshake(); err != nil {
+		if c.HandshakeFailed != nil {
+			c.HandshakeFailed(secured.ConnectionState(), err)
+		}
 		return nil, err
 	}
 	return secured, c.tcp.SetDeadline(time.Time{})

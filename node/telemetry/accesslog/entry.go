@@ -45,6 +45,8 @@ type Entry struct {
 	TraceID    []byte `log:"trace_id"`    // [trace](../guides/tracing.md) ID; empty if `server.tracing` is off
 	Cache      string `log:"cache"`       // `hit`, `stale`, `revalidated`, `miss` or `bypass`; empty if the route has no cache
 	Endpoint   string `log:"endpoint"`    // address of the last endpoint tried
+	// subject of the verified [client certificate](../guides/client-certificates.md)
+	ClientSubject []byte `log:"client_subject"`
 }
 
 // field describes a field of Entry.

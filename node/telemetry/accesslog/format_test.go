@@ -43,7 +43,7 @@ func TestJSONFormat(t *testing.T) {
 		`"proto":"HTTP/1.1","status":200,"received":3,"sent":512,"took":0.001234,"upstream_took":0.001100,"route":"/a",` +
 		`"backend":"10.0.0.1:3000","request_id":"0f1e2d3c","user_agent":"curl/8.9","referer":"https://example.com/","class":"",` +
 		`"retries":1,"part":2,"user":"ann","grpc_status":"UNAVAILABLE","listener":"main",` +
-		`"trace_id":"4bf92f3577b34da6a3ce929d0e0e4736","cache":"","endpoint":""}` +
+		`"trace_id":"4bf92f3577b34da6a3ce929d0e0e4736","cache":"","endpoint":"","client_subject":""}` +
 		"\n"
 	if got := line(&e, JSON, 100); got != want {
 		t.Errorf("\n%swant\n%s", got, want)
@@ -174,31 +174,32 @@ func TestTimeCache(t *testing.T) {
 }
 
 type jsonEntry struct {
-	Time         time.Time   `json:"time"`
-	Client       string      `json:"client"`
-	Method       string      `json:"method"`
-	Host         string      `json:"host"`
-	Target       string      `json:"target"`
-	Proto        string      `json:"proto"`
-	Status       int         `json:"status"`
-	Received     int64       `json:"received"`
-	Sent         int64       `json:"sent"`
-	Took         json.Number `json:"took"`
-	UpstreamTook json.Number `json:"upstream_took"`
-	Route        string      `json:"route"`
-	Backend      string      `json:"backend"`
-	RequestID    string      `json:"request_id"`
-	UserAgent    string      `json:"user_agent"`
-	Referer      string      `json:"referer"`
-	Class        string      `json:"class"`
-	Retries      int         `json:"retries"`
-	Part         int         `json:"part"`
-	User         string      `json:"user"`
-	GRPCStatus   string      `json:"grpc_status"`
-	Listener     string      `json:"listener"`
-	TraceID      string      `json:"trace_id"`
-	Cache        string      `json:"cache"`
-	Endpoint     string      `json:"endpoint"`
+	Time          time.Time   `json:"time"`
+	Client        string      `json:"client"`
+	Method        string      `json:"method"`
+	Host          string      `json:"host"`
+	Target        string      `json:"target"`
+	Proto         string      `json:"proto"`
+	Status        int         `json:"status"`
+	Received      int64       `json:"received"`
+	Sent          int64       `json:"sent"`
+	Took          json.Number `json:"took"`
+	UpstreamTook  json.Number `json:"upstream_took"`
+	Route         string      `json:"route"`
+	Backend       string      `json:"backend"`
+	RequestID     string      `json:"request_id"`
+	UserAgent     string      `json:"user_agent"`
+	Referer       string      `json:"referer"`
+	Class         string      `json:"class"`
+	Retries       int         `json:"retries"`
+	Part          int         `json:"part"`
+	User          string      `json:"user"`
+	GRPCStatus    string      `json:"grpc_status"`
+	Listener      string      `json:"listener"`
+	TraceID       string      `json:"trace_id"`
+	Cache         string      `json:"cache"`
+	Endpoint      string      `json:"endpoint"`
+	ClientSubject string      `json:"client_subject"`
 }
 
 // textLine matches a line of the Text format. Quoted values contain only escapes and bytes that need none.
