@@ -68,6 +68,9 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 		if reason := n.Status.GetConfigFileError(); n.Connected && reason != "" {
 			s.ConfigFiles[n.Name] = reason
 		}
+		if n.Connected {
+			s.Logins = append(s.Logins, n.Status.GetLogins()...)
+		}
 		if missing := n.Status.GetMissingSites(); n.Connected && missing != nil {
 			s.NodeSites[n.Name] = missing
 		}

@@ -170,3 +170,40 @@ func TestSessionsOfAStandaloneNode(t *testing.T) {
 		t.Errorf("session.key: got %v, %v, want mode 0600", info, err)
 	}
 }
+
+func TestTeamsShareAnInheritedLogin(t *testing.T) {
+	t.Parallel()
+	provider := oidctest.NewProvider(t, oidctest.Behavior{})
+	c := newCluster(t, "n1")
+	c.write("wiki.secret", oidctest.Secret)
+	c.write("denied.html", "<body>Sorry</body>")
+	c.mustApply(loginConfig(provider, "one"))
+	c.ctl("team", "create", "api", "--hosts", "wiki.test", "--paths", "/api").must(t, 0)
+	c.write("api.yaml", "{team: api, server: {reverse_proxy: [{name: web, hosts: [wiki.test], path: /api, "+
+		"respond: {body: api}, error_pages: {401: {file: denied.html}}}]}}")
+	c.ctl("apply", "api.yaml").must(t, 0)
+
+	b := oidctest.NewBrowser(t, c.node("n1").listen)
+	page := b.Get(wikiURL+"api", "Sec-Fetch-Mode", "cors")
+	if !strings.HasPrefix(page.Body, `<body>Sorry<p><a href="/.pyserve/oidc/login?`) {
+		t.Errorf("got %+v, want the custom page with a link to the login", page)
+	}
+	b.LogIn(wikiURL)
+	b.Expect(wikiURL+"api", http.StatusOK, "api")
+
+	provider.Set(oidctest.Behavior{Claims: map[string]any{"aud": "other"}})
+	for range 3 {
+		b = oidctest.NewBrowser(t, b.Proxy)
+		b.Expect(b.Authorize(wikiURL+"api"), http.StatusForbidden)
+	}
+	const series = `pyserve_logins_total{result="invalid_token",route="api/web"}`
+	if got := metric(t, c.node("n1").admin, series); got != 3 {
+		t.Errorf("%s = %g, want 3", series, got)
+	}
+	eventually(t, "the team sees the failing login", func() string {
+		if r := c.ctl("status", "--strict", "--team", "api"); !strings.Contains(r.stdout, "login_failing") {
+			return r.stdout + r.stderr
+		}
+		return ""
+	})
+}

@@ -42,6 +42,8 @@ type controlOptions struct {
 	// localDashboard lifts the restrictions on the unauthenticated dashboard, but accepts only requests with a
 	// loopback Host header.
 	localDashboard bool
+	// checkHost makes the restricted dashboard also require a loopback Host header, against DNS rebinding.
+	checkHost bool
 	// withNode is set if a node in the same process serves traffic and runs the watchdog.
 	withNode bool
 	// listeners, if set, holds the open sockets of listen and admin. startControl takes ownership.

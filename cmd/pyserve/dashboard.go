@@ -32,7 +32,7 @@ func (p *controlProcess) startDashboard(o controlOptions, peers *api.Peers, logg
 		},
 	})
 	p.runUntilStop(d.Run)
-	if o.localDashboard {
+	if o.localDashboard || o.checkHost {
 		return dashboard.LoopbackOnly(d), nil
 	}
 	return d, nil

@@ -18,7 +18,7 @@ const currentRelease model.Release = 5
 
 // clusterVersions holds the cluster version of each release since 0.3.0. The current release
 // shares its predecessor's version until it adds a command, an option or config syntax.
-var clusterVersions = map[model.Release]uint32{3: 9, 4: 10, 5: 10}
+var clusterVersions = map[model.Release]uint32{3: 9, 4: 10, 5: 11}
 
 // releasedOptions lists the options that were added after 0.1.0, one per line, each after its [model.Release].
 //

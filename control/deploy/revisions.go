@@ -188,9 +188,11 @@ func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffRe
 		}
 	}
 	own, problems := r.parse(document, config.AllowEmpty)
+	var joined *model.Resources
 	if own != nil {
-		_, _, more, err := r.join(own, r.filesOf(document))
-		if err != nil {
+		var more config.Problems
+		var err error
+		if _, joined, more, err = r.join(own, r.filesOf(document)); err != nil {
 			return nil, err
 		}
 		problems = append(problems, more...)
@@ -212,6 +214,7 @@ func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffRe
 	if problems.HasErrors() {
 		return response, nil
 	}
+	response.Problems = append(response.Problems, r.openings(document.Team, old, joined)...)
 	var err error
 	response.Changes, err = r.Of(document.Team).changes(old, own.Resources)
 	return response, err

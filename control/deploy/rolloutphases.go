@@ -98,6 +98,9 @@ func (op *operation) preflight(ctx context.Context, p *proposal) (_ *operatorv1.
 	if p.changes, err = op.emitChanges(p.nextRevision); err != nil {
 		return nil, err
 	}
+	for _, warning := range op.revisions.openings(op.team, op.store.Active(), p.resources) {
+		op.emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: warning}})
+	}
 	if reason := op.removalRefusal(p.nextRevision, p.changes); reason != "" {
 		return op.refused(reason), nil
 	}

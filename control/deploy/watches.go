@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/opens"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/audit"
 	"github.com/pyserve/pyserve/control/deploy/evidence"
@@ -58,9 +59,8 @@ type Watches struct {
 // runningWatch is the state that a new leader builds again.
 type runningWatch struct {
 	*safe.Watch
-	id     string // of the rollback, which identifies the watch
-	change *safe.Change
-	began  time.Time
+	id    string // of the rollback, which identifies the watch
+	began time.Time
 }
 
 // all returns each owner's latest watch.
@@ -158,7 +158,7 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() s
 		if r != nil {
 			w.progress.Delete(r.id)
 		}
-		r = &runningWatch{safe.NewWatch(change, m), string(m.GetRollbackId()), change, time.Now()}
+		r = &runningWatch{safe.NewWatch(change, m), string(m.GetRollbackId()), time.Now()}
 		w.running[m.GetTeam()] = r
 	}
 	samples := sample()
@@ -175,7 +175,7 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() s
 	left := duration - time.Since(r.began)
 	switch reason := visible.Short(result.Reason, maxReason); {
 	case result.Verdict == evidence.Worse:
-		return w.react(ctx, m, r.change, result.Route, reason)
+		return w.react(ctx, m, r.Obstacle(result), result.Route, reason)
 	case left <= 0:
 		return w.end(ctx, m, watchDone, reason)
 	default:
@@ -228,9 +228,11 @@ func (w *Watches) endSuperseded(ctx context.Context, m *storev1.Watch) error {
 }
 
 // react rolls back a revision that has regressed, or reports why it cannot.
-func (w *Watches) react(ctx context.Context, m *storev1.Watch, c *safe.Change, route, reason string) error {
-	refusal := "that would remove an access restriction"
-	if !c.Restricts() {
+func (w *Watches) react(ctx context.Context, m *storev1.Watch, obstacle *opens.Opening, route, reason string) error {
+	var refusal string
+	if obstacle != nil {
+		refusal = "that would remove an access restriction, because it " + describeOpening(*obstacle)
+	} else {
 		ctx, _ := audit.Begin(ctx, w.options.Name, identity.RoleControl.String(), "", "Rollback")
 		var err error
 		message := fmt.Sprintf("automatic rollback: revision %d was rolled back: %s", m.GetRevision(), reason)

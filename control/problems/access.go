@@ -1,8 +1,14 @@
 package problems
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 // checkCRLs reports expired revocation lists. Nodes still enforce them.
@@ -21,6 +27,35 @@ func (u *update) checkCRLs() {
 		u.add(&Finding{
 			Kind: Certificate, Subject: key, Severity: Warning,
 			Title: "A certificate revocation list has expired", Detail: message, Message: message,
+		})
+	}
+}
+
+// checkLogins reports the routes on which most of the latest logins have failed, until two in a row succeed.
+func (u *update) checkLogins() {
+	byRoute := map[string][]*fleetv1.Login{}
+	for _, l := range u.Logins {
+		byRoute[l.GetRoute()] = append(byRoute[l.GetRoute()], l)
+	}
+
+	for _, route := range slices.Sorted(maps.Keys(byRoute)) {
+		logins := byRoute[route]
+		slices.SortStableFunc(logins, func(a, b *fleetv1.Login) int { return cmp.Compare(a.GetTime(), b.GetTime()) })
+		logins = logins[max(len(logins)-model.RecentLogins, 0):]
+
+		failed, last := 0, 0
+		for i, l := range logins {
+			if l.GetFailure() != "" {
+				failed, last = failed+1, i
+			}
+		}
+		if 2*failed <= model.RecentLogins || last < len(logins)-2 {
+			continue
+		}
+		u.add(&Finding{
+			Kind: LoginFailing, Subject: route, Routes: []string{route}, Severity: Critical,
+			Title:  "Logins to route " + route + " are failing",
+			Detail: fmt.Sprintf("%d of the last %d failed: %s", failed, len(logins), logins[last].GetFailure()),
 		})
 	}
 }

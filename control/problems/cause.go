@@ -15,7 +15,7 @@ const causeWindow = 2 * time.Minute
 // configKinds are the kinds of findings that a config can cause.
 var configKinds = []string{
 	Certificate, RouteDown, RouteFailing, UnmatchedRequests, DiscoveryStale, TrafficDrop, Latency, ClientErrors,
-	Endpoint, BackendErrors,
+	Endpoint, BackendErrors, LoginFailing,
 }
 
 // rollingOut reports whether some nodes serve a revision that is not active yet.

@@ -44,6 +44,7 @@ const (
 	Certificate       = "certificate"
 	RouteDown         = "route_down"
 	RouteFailing      = "route_failing"
+	LoginFailing      = "login_failing"
 	UnmatchedRequests = "unmatched_requests"
 	Maintenance       = "maintenance"
 	DiscoveryStale    = "discovery_stale"
@@ -75,6 +76,7 @@ var problemKinds = map[string][]string{
 	UnmatchedRequests: {Critical}, Maintenance: {Warning}, DiscoveryStale: {Warning}, Gossip: {Warning},
 	SiteFilesMissing: {Critical}, SiteNotReplicated: {Warning}, ConfigFile: {Warning}, CheckFailed: {Warning},
 	Rollout: {Critical}, QuorumAtRisk: {Warning}, Replication: {Warning}, RestoredCopy: {Warning},
+	LoginFailing: {Critical},
 }
 
 // listings has the command that lists all subjects of a kind, if it is not "get routes".
@@ -108,6 +110,8 @@ type State struct {
 	// gossip address of each control node.
 	Unreachable   map[string][]string
 	ControlGossip map[string]string
+	// Logins holds the latest logins on the connected nodes.
+	Logins []*fleetv1.Login
 	// Standby is why a restored cluster leaves the original alone, or "".
 	Standby string
 	// Failed holds the errors of the inputs that could not be read, by the kind of problem that they would reveal.
@@ -177,6 +181,7 @@ func (m *Monitor) Update(s *State) []*Finding {
 	u.checkStandby()
 	u.checkCertificates()
 	u.checkCRLs()
+	u.checkLogins()
 	u.checkRoutes()
 	u.checkDiscovery()
 	u.checkErrors()

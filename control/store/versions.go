@@ -11,7 +11,7 @@ import (
 )
 
 // CommandVersion is the highest command version that this binary supports.
-const CommandVersion = 10
+const CommandVersion = 11
 
 // releasedVersion is the command version of pyserve 0.1.0, which does not report its command version.
 const releasedVersion = 4

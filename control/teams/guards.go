@@ -135,7 +135,7 @@ func (c *clusterRules) assignGuards(rules []*rule, errorf func(route, format str
 
 // cover returns the cluster's highest-ranking rule that matches every request that t matches, or nil.
 func (c *clusterRules) cover(t *rule) (best *rule) {
-	for host := range hostsAround(t.host) {
+	for host := range model.HostsAround(t.host) {
 		for r := range c.at.containing(host, t) {
 			if (r.count == 0 || r.conditions == t.conditions) && (best == nil || r.outranks(best)) {
 				best = r
@@ -147,7 +147,7 @@ func (c *clusterRules) cover(t *rule) (best *rule) {
 
 // guardedNear yields the guarded rules whose host pattern overlaps host, which may be a name or a wildcard.
 func (c *clusterRules) guardedNear(host string) iter.Seq[*rule] {
-	hosts := slices.Collect(hostsAround(host))
+	hosts := slices.Collect(model.HostsAround(host))
 	if strings.HasPrefix(host, "*.") {
 		for _, inner := range slices.Sorted(maps.Keys(c.withGuard)) {
 			if inner != host && hostContains(host, inner) {

@@ -27,6 +27,7 @@ func (s State) Join(changed string) (*model.Resources, []Problem) {
 	}
 	j := &joiner{out: copyOf(cluster.Resources), cluster: indexCluster(cluster), changed: changed}
 	j.tcp = cluster.Resources.TCPClaims()
+	j.defaults = cluster.DefaultAccess
 	for name := range cluster.Resources.Routes {
 		if team := s.Owner(name); team != "" {
 			j.errorf(name, "names starting with %q are reserved for team %s", team+"/", team)
@@ -66,6 +67,7 @@ func cloned[M ~map[string]V, V any](m M) M {
 type joiner struct {
 	out      *model.Resources
 	cluster  *clusterRules
+	defaults *model.DefaultAccess
 	tcp      model.TCPClaims
 	changed  string
 	problems []Problem
@@ -231,7 +233,26 @@ func (j *joiner) guarded(team string, t *rule) *resourcev1.Route {
 				j.warnf(t.name, "the cluster's config overrides this route's %s for %s", o.Name, t.host)
 			}
 		}
-		route.ProtoReflect().Set(o.Field, protoreflect.ValueOfMessage(value.ProtoReflect()))
+		route.ProtoReflect().Set(o.Field, protoreflect.ValueOfMessage(j.markInherited(value).ProtoReflect()))
 	}
 	return route
+}
+
+// markInherited returns the value of a cluster's option for a team's route. A login gets the mark
+// that makes the route share the cluster's sessions.
+func (j *joiner) markInherited(option proto.Message) proto.Message {
+	auth, _ := option.(*resourcev1.Auth)
+	if auth.GetOidc() == nil {
+		return option
+	}
+
+	auth = proto.CloneOf(auth)
+	login := auth.GetOidc()
+	secret, ok := j.out.Files[login.ClientSecretFile]
+	if !ok {
+		secret = j.defaults.Files[login.ClientSecretFile]
+	}
+	login.ClientSecretFile += model.InheritedSuffix
+	j.out.Files[login.ClientSecretFile] = secret
+	return auth
 }

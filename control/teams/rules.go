@@ -5,7 +5,6 @@ import (
 	"iter"
 	"maps"
 	"math"
-	"regexp/syntax"
 	"slices"
 	"strings"
 
@@ -49,10 +48,7 @@ func rulesOf(routes map[string]*resourcev1.Route) []*rule {
 		}
 		conditions := model.ConditionsOf(route)
 		conditions.Priority, conditions.Order = 0, 0
-		stem := route.GetPath()
-		if route.GetMatch() == matchRegex {
-			stem = regexStem(stem)
-		}
+		stem := model.PathStem(route)
 		for _, host := range orElse(route.GetHosts(), "") {
 			rules = append(rules, &rule{
 				name: name, route: route, host: host, match: route.GetMatch(), path: route.GetPath(), stem: stem,
@@ -64,18 +60,6 @@ func rulesOf(routes map[string]*resourcev1.Route) []*rule {
 		return cmp.Or(cmp.Compare(len(b.stem), len(a.stem)), cmp.Compare(a.order, b.order))
 	})
 	return rules
-}
-
-// regexStem returns the literal prefix of an anchored regex, or "/".
-func regexStem(regex string) string {
-	e, err := syntax.Parse(regex, syntax.Perl)
-	if err != nil || e.Op != syntax.OpConcat || e.Sub[0].Op != syntax.OpBeginText {
-		return "/"
-	}
-	if literal := e.Sub[1]; literal.Op == syntax.OpLiteral && literal.Flags&syntax.FoldCase == 0 && literal.Rune[0] == '/' {
-		return string(literal.Rune)
-	}
-	return "/"
 }
 
 // place is a rule's position in a node's routing table.
@@ -104,28 +88,11 @@ func (x ruleIndex) containing(host string, r *rule) iter.Seq[*rule] {
 		}
 		prefix := r.stem
 		if r.match == matchRegex { // the stem may end inside a segment
-			prefix = parent(prefix)
+			prefix = model.ParentPath(prefix)
 		}
 		for visit(matchPrefix, prefix) && prefix != "/" {
-			prefix = parent(prefix)
+			prefix = model.ParentPath(prefix)
 		}
-	}
-}
-
-func parent(path string) string { return cmp.Or(path[:max(strings.LastIndexByte(path, '/'), 0)], "/") }
-
-// hostsAround yields the host patterns that contain host, starting with host itself.
-func hostsAround(host string) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		if !yield(host) {
-			return
-		}
-		for rest, more := strings.TrimPrefix(host, "*."), true; more; {
-			if _, rest, more = strings.Cut(rest, "."); more && !yield("*."+rest) {
-				return
-			}
-		}
-		yield("")
 	}
 }
 

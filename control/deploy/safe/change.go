@@ -7,12 +7,12 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/opens"
 	"github.com/pyserve/pyserve/control/teams"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -28,6 +28,10 @@ type Change struct {
 	team            string
 	listenerChanged bool
 	discovered      map[string]bool // the discovery keys before the change
+
+	// Reopens returns what a rollback of the change would open.
+	Reopens   func() []opens.Opening
+	tightened func() map[string]bool // the routes whose access rules reject more requests
 }
 
 // NewChange returns the change that a team made, or the cluster's owner if team is empty.
@@ -37,6 +41,15 @@ func NewChange(before, after *model.Resources, team string) *Change {
 		beforeByKey: model.RoutesByKey(before.Routes),
 	}
 	_, c.afterNames = model.IndexRoutes(after.Routes)
+	c.Reopens = sync.OnceValue(func() []opens.Opening { return opens.Find(after, before) })
+	c.tightened = sync.OnceValue(func() map[string]bool {
+		routes := map[string]bool{}
+		for _, o := range c.Reopens() {
+			routes[o.Guarded] = routes[o.Guarded] || o.Kind == opens.Weakened
+		}
+		return routes
+	})
+
 	old := before.Listeners()
 	for name, l := range after.Listeners() {
 		c.listenerChanged = c.listenerChanged || old[name] != nil && !proto.Equal(old[name], l)
@@ -112,18 +125,19 @@ func intersect(a, b map[string]bool) bool {
 	return false
 }
 
-// limits reports whether the change adds or modifies a route's access rule or rate limit. Its 4xx responses, and
-// the time that authentication takes, are then intended.
+// limits reports whether the change tightens a route's access rules, or adds or modifies its rate limit.
+// Its 4xx responses, and the time that authentication takes, are then intended.
 func (c *Change) limits(route string) bool {
 	b := c.after.Routes[route]
 	if b == nil {
 		return false
 	}
 	a := c.beforeByKey[model.RouteKey(b)]
-	return tightens(a, b) || b.GetRateLimit() != nil && !proto.Equal(a.GetRateLimit(), b.GetRateLimit())
+	return c.tightened()[route] || a == nil && slices.ContainsFunc(model.AccessOptions, func(o model.Option) bool { return o.IsSet(b) }) ||
+		b.GetRateLimit() != nil && !proto.Equal(a.GetRateLimit(), b.GetRateLimit())
 }
 
-// RejectsClients reports whether the change adds or modifies any access rule or rate limit.
+// RejectsClients reports whether the change tightens any access rule, or adds or modifies a rate limit.
 func (c *Change) RejectsClients() bool {
 	for name := range c.after.Routes {
 		if c.limits(name) {
@@ -133,79 +147,13 @@ func (c *Change) RejectsClients() bool {
 	return false
 }
 
-// tightens reports whether b has an access rule that a, which may be nil, lacks. A modified rule counts, since
-// credentials cannot be ordered by strictness.
-func tightens(a, b *resourcev1.Route) bool {
-	narrows := len(b.GetClients()) > 0 && !slices.Equal(a.GetClients(), b.GetClients())
-	return narrows || denies(b) && !denies(a) || slices.ContainsFunc(model.AccessOptions, func(o model.Option) bool {
-		return o.IsSet(b) && !a.ProtoReflect().Get(o.Field).Equal(b.ProtoReflect().Get(o.Field))
-	})
-}
-
 func denies(r *resourcev1.Route) bool {
 	status := r.GetRespond().GetStatus()
 	return status == http.StatusUnauthorized || status == http.StatusForbidden
-}
-
-// maxRoutePairs bounds the work of Restricts.
-const maxRoutePairs = 1_000_000
-
-// Restricts reports whether rolling the change back could remove an access restriction. In doubt, it returns true.
-func (c *Change) Restricts() bool {
-	if c.tightensClientAuth() {
-		return true
-	}
-	all := slices.Collect(maps.Keys(c.before.Routes))
-	removed := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return !c.removes(name) })
-	pairs := 0
-	for name, b := range c.after.Routes {
-		if !tightens(nil, b) {
-			continue
-		}
-		a, sources := c.beforeByKey[model.RouteKey(b)], removed
-		if a == nil {
-			sources = all // a new route may take requests from any route
-		}
-		exposes := func(source string) bool {
-			old := c.before.Routes[source]
-			return overlap(old, b) && tightens(old, b) && (a == nil || diff.Covers(c.after, name, c.before, source))
-		}
-		if pairs += len(sources); pairs > maxRoutePairs || a != nil && tightens(a, b) || slices.ContainsFunc(sources, exposes) {
-			return true
-		}
-	}
-	return false
 }
 
 // removes reports whether a former route has no successor with the same match.
 func (c *Change) removes(route string) bool {
 	a := c.before.Routes[route]
 	return a != nil && c.afterNames[model.RouteKey(a)] == ""
-}
-
-func (c *Change) tightensClientAuth() bool {
-	old := c.before.Listeners()
-	for name, l := range c.after.Listeners() {
-		rules, equal := l.GetClientAuthRules(), func(a, b *resourcev1.ClientAuthRule) bool { return proto.Equal(a, b) }
-		if l.GetClientAuth() != nil && !proto.Equal(old[name].GetClientAuth(), l.GetClientAuth()) ||
-			len(rules) > 0 && !slices.EqualFunc(old[name].GetClientAuthRules(), rules, equal) {
-			return true
-		}
-	}
-	return false
-}
-
-// overlap reports whether two routes' hosts and paths may match the same request.
-func overlap(a, b *resourcev1.Route) bool {
-	const regex = resourcev1.PathMatch_PATH_MATCH_REGEX
-	within := func(a, b *resourcev1.Route) bool {
-		return len(b.GetHosts()) == 0 || slices.ContainsFunc(a.GetHosts(), func(host string) bool {
-			return slices.ContainsFunc(slices.Collect(model.HostPatterns(host)), func(pattern string) bool {
-				return slices.Contains(b.GetHosts(), pattern)
-			})
-		})
-	}
-	paths := a.GetMatch() == regex || b.GetMatch() == regex ||
-		strings.HasPrefix(a.GetPath(), b.GetPath()) || strings.HasPrefix(b.GetPath(), a.GetPath())
-	return paths && (a.GetTcp() == nil) == (b.GetTcp() == nil) && (within(a, b) || within(b, a))
 }

@@ -156,7 +156,7 @@ func (c *Change) harmOf(f flow, effect fleetv1.ReplayEffect) (harm string, retir
 	}
 	to := c.after.Routes[f.to]
 	switch status := to.GetRespond().GetStatus(); {
-	case to == nil, denies(to) && c.limits(f.to):
+	case to == nil, denies(to):
 	case status >= http.StatusBadRequest && effect == fleetv1.ReplayEffect_REPLAY_EFFECT_RESPONDED:
 		return fmt.Sprint("get ", status), true
 	case c.removes(f.from) && c.beforeByKey[model.RouteKey(to)] != nil &&

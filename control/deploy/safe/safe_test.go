@@ -118,7 +118,7 @@ func TestPredict(t *testing.T) {
 	}
 }
 
-func TestRestricts(t *testing.T) {
+func TestReopens(t *testing.T) {
 	const root, admin = "name: root, hosts: [a.test], path: /, port: 1", "name: admin, hosts: [a.test], path: /admin, port: 1"
 	for name, test := range map[string]struct {
 		before, after []string
@@ -129,15 +129,18 @@ func TestRestricts(t *testing.T) {
 		"modifies ip":             {[]string{a + office}, []string{a + ", ip: {allow: [10.0.0.0/16]}"}, true},
 		"adds ip and renames":     {[]string{a}, []string{"name: x, hosts: [a.test], path: /a, port: 1" + office}, true},
 		"protects a subpath":      {[]string{root}, []string{root, admin + office}, true},
-		"blocks a subpath":        {[]string{root}, []string{root, "path: /admin, respond: {status: 403}"}, true},
+		"blocks a subpath":        {[]string{root}, []string{root, "hosts: [a.test], path: /admin, respond: {status: 403}"}, true},
 		"removes an exemption":    {[]string{root + office, admin}, []string{root + office}, true},
 		"removes ip":              {[]string{a + office}, []string{a}, false},
 		"keeps ip":                {[]string{a + office}, []string{"name: x, path: /a, port: 2" + office}, false},
 		"adds a rate limit":       {[]string{a}, []string{a + ", rate_limit: {requests: 1}"}, false},
 		"adds a protected host":   {[]string{root}, []string{root, "hosts: [b.test], port: 2" + office}, false},
-		"removes the open parent": {[]string{root, admin + office}, []string{admin + office}, false},
+		"removes the open parent": {[]string{root, admin + office}, []string{admin + office}, true},
+		"adds a condition":        {[]string{a}, []string{a + ", headers: {X-Client-Subject: CN=a}"}, true},
+		"responds with 404":       {[]string{a}, []string{"name: a, path: /a, respond: {status: 404}"}, true},
+		"narrows nothing":         {[]string{a + ", ip: {allow: [10.0.0.0/16]}"}, []string{a + office}, false},
 	} {
-		if got := change(t, test.before, test.after).Restricts(); got != test.want {
+		if got := change(t, test.before, test.after).Reopens() != nil; got != test.want {
 			t.Errorf("%s: got %t, want %t", name, got, test.want)
 		}
 	}
@@ -283,5 +286,47 @@ func TestBaselinePrefersTheActiveConfig(t *testing.T) {
 	run(3, 2*int(retention.Seconds())+2, load{"a": idle})
 	if got, want := baseline(3), "0 of 0"; got != want {
 		t.Errorf("after the retention: %s requests failed, want %s", got, want)
+	}
+}
+
+func TestObstacle(t *testing.T) {
+	const typo = "name: a, path: /x, port: 1"
+	lost := load{"a": idle, Unrouted: missing}
+	for name, test := range map[string]struct {
+		after   []string
+		during  load
+		blocked bool
+	}{
+		"mistyped path":             {[]string{typo, c}, lost, false},
+		"mistyped path, no name":    {[]string{"path: /x, port: 1", c}, lost, false},
+		"mistyped condition":        {[]string{a + ", headers: {X-A: b}", c}, lost, false},
+		"deleted route":             {[]string{c}, lost, true},
+		"new path, another failure": {[]string{typo, "name: c, path: /c, port: 9"}, load{"c": failing}, true},
+		"new path and ip":           {[]string{typo + office, "name: c, path: /c, port: 9"}, load{"a": idle, "c": failing}, true},
+	} {
+		ctx, ch := t.Context(), change(t, []string{a, c}, test.after)
+		n, ledger := newNode()
+		ledger.Sample(ctx)
+		for range 6 {
+			n.serve(nil)
+		}
+		ledger.Sample(ctx)
+		past := ledger.Baseline(func(revision uint64) bool { return revision == 1 })
+		stored := ch.Record(ch.Predict(nil, past, down("", "")), past)
+		stored.Revision, stored.Duration = 2, durationpb.New(30*time.Second)
+
+		w := NewWatch(ch, stored)
+		n.revision = 2
+		for range 20 {
+			w.Observe(n.sample(ctx))
+			n.serve(test.during)
+		}
+		result := w.Judge(down("", ""))
+		if result.Verdict != evidence.Worse {
+			t.Errorf("%s: got %+v, want a regression", name, result)
+		}
+		if got := w.Obstacle(result); (got != nil) != test.blocked {
+			t.Errorf("%s: got the obstacle %+v, want one: %t", name, got, test.blocked)
+		}
 	}
 }

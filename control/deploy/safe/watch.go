@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/opens"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/deploy/evidence"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -174,6 +175,27 @@ func (w *Watch) Judge(probe Probe) evidence.Result {
 		return evidence.Result{Reason: "too little traffic to judge: " + counted}
 	}
 	return evidence.Result{Verdict: verdict, Reason: "no regression in " + counted}
+}
+
+// Obstacle returns an opening that forbids the rollback of a regression, or nil. A rollback may widen
+// the match of a route that remains, if the regression is that route's lost requests, as after a typo
+// in its host.
+func (w *Watch) Obstacle(regression evidence.Result) *opens.Opening {
+	for _, o := range w.change.Reopens() {
+		misrouted := regression.Route == "" || !w.change.affects(regression.Route) ||
+			w.stored.GetPredecessors()[regression.Route] == o.Route
+		if o.Kind == opens.Weakened || o.Was == "" || !misrouted || !w.lostRequests(o.Route, o.Was) {
+			return &o
+		}
+	}
+	return nil
+}
+
+// lostRequests reports whether a route gets less than half of its earlier successful requests.
+func (w *Watch) lostRequests(before, after string) bool {
+	past := w.past[before]
+	now, _ := w.route(after).Counts()
+	return past.Seconds > 0 && float64(now.Good()) < float64(past.Good())/past.Seconds*w.seconds/2
 }
 
 // generalSlowdown estimates the ambient slowdown if the change affects every route, from those that keep their backends.

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/cluster/sitestore"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/journal"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -64,6 +65,10 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	m.StaleNames = boundStaleNames(m.GetStaleNames())
 	m.MissingSites = boundMissingSites(m.GetMissingSites())
 	boundDiscovery(m)
+	m.Logins = m.GetLogins()[:min(len(m.GetLogins()), model.MaxReportedLogins)]
+	for i, l := range m.GetLogins() {
+		m.Logins[i] = &fleetv1.Login{Route: clip(l.GetRoute()), Time: l.GetTime(), Failure: clip(l.GetFailure())}
+	}
 	m.Issued = boundIssued(m.GetIssued())
 	m.PublicAddresses = boundTexts(m.GetPublicAddresses(), maxAddresses)
 	m.Unreachable = boundTexts(m.GetUnreachable(), maxAddresses)

@@ -20,6 +20,7 @@ type applyOutput struct {
 	PredictedHarm bool           `json:"predicted_harm,omitempty"`
 	Problems      []Problem      `json:"problems"`
 	Changes       []Change       `json:"changes"`
+	Opens         []Opening      `json:"opens"`
 	Nodes         []NodeProgress `json:"nodes"`
 	Rollout       *rolloutOutput `json:"rollout,omitempty"`
 	Cluster       string         `json:"cluster,omitempty"`
@@ -78,6 +79,7 @@ func applyResult(f output.Format, v *ApplyView, r *operatorv1.ApplyResult) error
 		v.result.Outcome, v.result.Revision, v.result.Digest, v.result.Reason = v.outcome(r), r.GetRevision(),
 			r.GetDigest(), r.GetReason()
 		v.result.PredictedHarm = r.GetPredictedHarm()
+		v.result.Opens = openingsOf(v.result.Problems)
 		if err := f.Print(v.out, v.result); err != nil {
 			return err
 		}

@@ -217,7 +217,7 @@ func TestApplyJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, []string{"outcome", "revision",
-		"digest", "reason", "problems", "changes", "nodes", "name", "phase", "note"}) || errs.Len() > 0 {
+		"digest", "reason", "problems", "changes", "opens", "nodes", "name", "phase", "note"}) || errs.Len() > 0 {
 		t.Errorf("the keys are %v; %s", keys, errs.String())
 	}
 	var got applyOutput

@@ -129,7 +129,9 @@ func PrintDiff(f output.Format, out, errs io.Writer, from *source.Config, respon
 	}
 	var err error
 	if f.Structured() {
-		err = f.Print(out, map[string]any{"revision": response.GetRevision(), "problems": problems, "changes": changes})
+		err = f.Print(out, map[string]any{
+			"revision": response.GetRevision(), "problems": problems, "changes": changes, "opens": openingsOf(problems),
+		})
 	} else {
 		PrintProblems(errs, from.Name, problems)
 		list := newChangeList(out, f.Wide())

@@ -104,6 +104,7 @@ type planOutput struct {
 	Reason   string        `json:"reason"`
 	Problems []Problem     `json:"problems"`
 	Changes  []Change      `json:"changes"`
+	Opens    []Opening     `json:"opens"`
 	Nodes    []plannedNode `json:"nodes"`
 	// Sampled is the number of sampled requests, and Requests is the total number of requests that the sample
 	// represents.
@@ -155,6 +156,7 @@ func (v *PlanView) plan(r *operatorv1.ApplyResult) planOutput {
 	p := planOutput{
 		Outcome: Outcomes[r.GetOutcome()], Revision: r.GetRevision(), Reason: r.GetReason(),
 		Problems: v.result.Problems, Changes: v.result.Changes, Cluster: v.result.Cluster,
+		Opens:   openingsOf(v.result.Problems),
 		Sampled: sum.GetSampled(), Requests: sum.GetWeight(),
 		Seconds: sum.GetSpan().AsDuration().Round(time.Second).Seconds(), Undecided: sum.GetUndecided(),
 		Nodes: []plannedNode{}, Moved: []movedRequests{}, Unlisted: sum.GetRest().GetCount(),

@@ -27,6 +27,24 @@ type Problem struct {
 	Message string `json:"message"`
 	Warning bool   `json:"warning"`
 	File    string `json:"file,omitempty"` // empty unless the problem is in a local file
+
+	opens Opening // zero unless the problem is such a warning
+}
+
+// Opening is a route that a change opens to requests which were kept out.
+type Opening struct {
+	Route  string `json:"route"`
+	Reason string `json:"reason"`
+}
+
+func openingsOf(problems []Problem) []Opening {
+	all := []Opening{}
+	for _, p := range problems {
+		if p.opens != (Opening{}) {
+			all = append(all, p.opens)
+		}
+	}
+	return all
 }
 
 // PrintProblems prints each problem as "FILE:LINE: path: message". FILE defaults to name.
@@ -45,7 +63,7 @@ func PrintProblems(to io.Writer, name string, problems []Problem) {
 func LocalProblems(found ...source.Problem) []Problem {
 	out := make([]Problem, 0, len(found))
 	for _, p := range found {
-		out = append(out, Problem{p.Line, p.Path, p.Message, p.Warning, p.File})
+		out = append(out, Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning, File: p.File})
 	}
 	return out
 }
@@ -61,7 +79,9 @@ func problemsOf(from *source.Config, ms ...*operatorv1.Problem) []Problem {
 		if from != nil && p.Line > 0 {
 			p = from.Locate(p.Problem)
 		}
-		out = append(out, LocalProblems(p)...)
+		local := LocalProblems(p)[0]
+		local.opens = Opening{m.GetOpens().GetRoute(), m.GetOpens().GetReason()}
+		out = append(out, local)
 	}
 	return out
 }
