@@ -4,12 +4,12 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
+	"maps"
 	"math/big"
 	"slices"
 	"strings"
 	"testing"
 	"time"
-	"maps"
 
 	"google.golang.org/protobuf/proto"
 )
