@@ -43,7 +43,7 @@ func TestLongAbsentNodeIsNotCounted(t *testing.T) {
 		if shown, all := listed(c); shown != "n1" || all != "gone n1" || !c.Status.Nodes().GetConverged() {
 			t.Errorf("after an hour status shows %s, with --all %s, converged %t", shown, all, c.Status.Nodes().GetConverged())
 		}
-		if _, told := apply(t, c, document(2), nil); len(told.of("gone")) != 0 {
+		if _, told := applyConfig(t, c, document(2), nil); len(told.of("gone")) != 0 {
 			t.Errorf("the apply names it: %v", told)
 		}
 		connect(t, c, peer, gone) // without a token

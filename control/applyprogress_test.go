@@ -21,7 +21,7 @@ func TestProgressShowsWhatAnApplyDoes(t *testing.T) {
 			return []*fleetv1.Refusal{fleettest.Refusal("server.port", "the port is in use")}
 		}
 		join(t, c, &fleettest.Node{Name: "n1", Refuse: asked}, &fleettest.Node{Name: "n2"})
-		result, _ := apply(t, c, document(1), &operatorv1.ApplyOptions{Message: "first"})
+		result, _ := applyConfig(t, c, document(1), &operatorv1.ApplyOptions{Message: "first"})
 		checkOutcome(t, result, refused, 0, "the port is in use")
 		if p := <-during; p.GetRevision() != 1 || p.GetAuthor() != "admin" || p.GetMessage() != "first" ||
 			p.GetBegan() == nil || p.GetEnded() != nil || p.GetResult() != nil {

@@ -7,11 +7,11 @@ import (
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access"
+	"github.com/pyserve/pyserve/control/apply"
+	"github.com/pyserve/pyserve/control/apply/safe"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/acme"
-	"github.com/pyserve/pyserve/control/deploy"
-	"github.com/pyserve/pyserve/control/deploy/safe"
-	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/discovery"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -54,7 +54,7 @@ func (c *Control) assemble(started time.Time) {
 	c.assembleAccess()
 	c.assembleCerts()
 
-	c.Teams = deploy.NewTeams(deploy.Options{Journal: c.Journal, Now: o.Now}, c.Rollouts,
+	c.Teams = apply.NewTeams(apply.Options{Journal: c.Journal, Now: o.Now}, c.Rollouts,
 		c.Contexts.RevokeTeam, teamServices{c.Catalog}, c.OutOfService)
 	c.Nodes = nodes.NewRegistry(no, c.ca, c.presence, c.Tokens)
 	c.Membership = replication.NewMembership(ro, c.ca, c.announcer, c.rolloutLock, c.presence, c.Tokens, c.SealKeys.CheckJoin)
@@ -87,25 +87,25 @@ func (c *Control) replicationOptions(s *store.Store) replication.Options {
 
 func (c *Control) assembleDeploy(ledger *safe.Ledger) {
 	o := c.options
-	do := deploy.Options{
+	do := apply.Options{
 		Store: c.store, Fleet: c.fleet, CA: c.ca, Leadership: c.Leadership, Lock: c.rolloutLock, Presence: c.presence,
 		Name: o.Name, Ledger: ledger, Journal: c.Journal, Logger: o.Logger, Now: o.Now, Managed: o.Managed != nil,
 	}
-	c.ClusterName = deploy.NewClusterName(do, o.ClusterName)
+	c.ClusterName = apply.NewClusterName(do, o.ClusterName)
 	do.ClusterName = c.ClusterName
 	tracker := waves.NewTracker(c.store, c.fleet, c.ca, o.Logger)
 	c.Sites = c.newSites(tracker)
 	do.Sites = c.Sites
-	do.TeamChecker = &deploy.TeamChecker{
+	do.TeamChecker = &apply.TeamChecker{
 		Store: c.store, Fleet: c.fleet, OwnAddresses: c.ownAddresses, Staged: tracker.StagedBundle,
 		Members: func() map[string][]string { return c.Catalog.ManualMembers() },
 	}
-	c.epochs = deploy.NewEpochs(do)
-	c.Revisions = deploy.NewRevisions(do)
+	c.epochs = apply.NewEpochs(do)
+	c.Revisions = apply.NewRevisions(do)
 	c.Backends = status.NewBackends(c.store, c.fleet, c.Revisions, o.Replication.Peers, o.Logger)
-	c.OutOfService = deploy.NewOutOfService(do, c.Revisions, tracker, c.Backends.List)
-	c.Purges = deploy.NewPurges(c.OutOfService)
-	c.activator = deploy.NewActivator(do, o.Name, c.Revisions, c.epochs, c.OutOfService, tracker)
+	c.OutOfService = apply.NewOutOfService(do, c.Revisions, tracker, c.Backends.List)
+	c.Purges = apply.NewPurges(c.OutOfService)
+	c.activator = apply.NewActivator(do, o.Name, c.Revisions, c.epochs, c.OutOfService, tracker)
 	wo := waves.Options{
 		Name: o.Name, Leadership: c.Leadership, Presence: c.presence, Epochs: c.epochs, Activator: c.activator,
 		Journal: c.Journal, Members: o.Members, Samples: c.Commands.RecentSamples, Now: o.Now,
@@ -116,7 +116,7 @@ func (c *Control) assembleDeploy(ledger *safe.Ledger) {
 	c.Waves = waves.NewRunner(tracker, wo)
 	c.assembleCatalog(tracker)
 	do.PrepareEndpoints = c.Catalog.Prepare
-	c.Rollouts = deploy.NewRollouts(do, c.activator, c.Waves)
+	c.Rollouts = apply.NewRollouts(do, c.activator, c.Waves)
 }
 
 func (c *Control) assembleCatalog(tracker *waves.Tracker) {
@@ -175,7 +175,7 @@ func (c *Control) assembleAccess() {
 func (c *Control) assembleCerts() {
 	o := c.certsOptions()
 	c.Issued = nodes.NewDelivery(c.store, c.fleet, c.presence,
-		acme.CertificatePrefix, acme.ChallengePrefix, deploy.DrainedPrefix, deploy.MaintenancePrefix, deploy.PurgePrefix,
+		acme.CertificatePrefix, acme.ChallengePrefix, apply.DrainedPrefix, apply.MaintenancePrefix, apply.PurgePrefix,
 		store.SessionPrefix)
 	c.dnsPublisher = certs.NewDNSPublisher(o)
 	c.Issuer = certs.NewIssuer(o, c.Issued, c.dnsPublisher)

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/control/access"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/keyring"
@@ -40,10 +40,10 @@ type Backups struct {
 	store        *store.Store
 	ca           *identity.CA
 	leadership   *replication.Leadership
-	epochs       *deploy.Epochs
-	rollouts     *deploy.Rollouts
+	epochs       *apply.Epochs
+	rollouts     *apply.Rollouts
 	nodes        *nodes.Registry
-	outOfService *deploy.OutOfService
+	outOfService *apply.OutOfService
 	caRotation   *access.CARotation
 	admin        *access.AdminContext
 	lock         *replication.Lock

@@ -117,13 +117,13 @@ func TestApplyNeedsItsSources(t *testing.T) {
 		mustApply(t, c, routeTo("10.0.0.1:80"))
 		stored := func() int { return len(c.store.Entries(store.DiscoveredPrefix)) }
 
-		result, _ := apply(t, c, routeTo("{kubernetes: shop/api}"), nil)
+		result, _ := applyConfig(t, c, routeTo("{kubernetes: shop/api}"), nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 1, "requires --kubernetes")
 		consul.set(errors.New("connection refused"))
-		result, _ = apply(t, c, routeTo("{consul: api}"), nil)
+		result, _ = applyConfig(t, c, routeTo("{consul: api}"), nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 1, "consul:api: connection refused")
 		consul.set(nil, "10.0.0.2:80")
-		result, _ = apply(t, c, routeTo("{consul: api}"), &operatorv1.ApplyOptions{DryRun: true})
+		result, _ = applyConfig(t, c, routeTo("{consul: api}"), &operatorv1.ApplyOptions{DryRun: true})
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, 1, "")
 		if got := stored(); got != 0 {
 			t.Fatalf("%d lists are stored before an apply, want 0", got)

@@ -42,7 +42,7 @@ func TestCertificatesOfNodesWithDifferentRevisions(t *testing.T) {
 		}
 		mustApply(t, c, use("old.example"))
 		n2.SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal { return []*fleetv1.Refusal{fleettest.Refusal("", "busy")} })
-		result, _ := apply(t, c, use("new.example"), &operatorv1.ApplyOptions{Skip: []string{"n2"}})
+		result, _ := applyConfig(t, c, use("new.example"), &operatorv1.ApplyOptions{Skip: []string{"n2"}})
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "")
 		if got, want := certificateLines(c), "new.example file valid n1; old.example file valid n2"; got != want {
 			t.Errorf("%s, want %s", got, want)

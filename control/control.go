@@ -30,10 +30,10 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/control/access"
+	"github.com/pyserve/pyserve/control/apply"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
-	"github.com/pyserve/pyserve/control/deploy"
-	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/discovery"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/identity"
@@ -60,7 +60,7 @@ const (
 type Member = replication.Member
 
 // Document is a config file and the files it references.
-type Document = deploy.Document
+type Document = apply.Document
 
 // Options configure a [Control].
 type Options struct {
@@ -138,20 +138,20 @@ func (o Options) validate() error {
 
 // Control is a control node. Start sets the exported fields, which are safe for concurrent use until Stop.
 type Control struct {
-	Rollouts  *deploy.Rollouts  // apply, rollback
-	Waves     *waves.Runner     // wave rollouts
-	Revisions *deploy.Revisions // history, config files, diff
+	Rollouts  *apply.Rollouts  // apply, rollback
+	Waves     *waves.Runner    // wave rollouts
+	Revisions *apply.Revisions // history, config files, diff
 	Backups   *Backups
 	Standby   *standby.Standby // whether a restored cluster is in charge
 	Sites     *sites.Manager   // uploaded site files
 
-	ClusterName *deploy.ClusterName
-	Teams       *deploy.Teams
+	ClusterName *apply.ClusterName
+	Teams       *apply.Teams
 
-	Nodes        *nodes.Registry      // enrollment, streams, revocation
-	Drains       *nodes.Drains        // drain, undrain
-	OutOfService *deploy.OutOfService // backend drains and route maintenance
-	Purges       *deploy.Purges
+	Nodes        *nodes.Registry     // enrollment, streams, revocation
+	Drains       *nodes.Drains       // drain, undrain
+	OutOfService *apply.OutOfService // backend drains and route maintenance
+	Purges       *apply.Purges
 	Issued       *nodes.Delivery  // sends ACME certificates, challenges, drains and maintenance to nodes
 	Catalog      *catalog.Catalog // services and discovered endpoints
 	Certificates *certs.Inventory // lists the served certificates
@@ -180,10 +180,10 @@ type Control struct {
 	store   *store.Store
 	fleet   *fleet.Fleet
 
-	activator    *deploy.Activator
+	activator    *apply.Activator
 	admin        *access.AdminContext
 	announcer    *replication.Announcer
-	epochs       *deploy.Epochs
+	epochs       *apply.Epochs
 	presence     *nodes.Presence
 	dnsPublisher *certs.DNSPublisher
 	rolloutLock  *replication.Lock

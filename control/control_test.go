@@ -246,7 +246,7 @@ func TestRestartKeepsState(t *testing.T) {
 		if log := n.Log(); !contains(log[before:], "delta") {
 			t.Errorf("control sent %v", log[before:])
 		}
-		result, _ := apply(t, c, document(3), nil)
+		result, _ := applyConfig(t, c, document(3), nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 3, "")
 	})
 }

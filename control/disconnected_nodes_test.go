@@ -50,7 +50,7 @@ func TestStoppingNodeDoesNotBlockAnApply(t *testing.T) {
 			return []*fleetv1.Refusal{fleettest.Refusal("", "the node is stopping")}
 		})
 		for revision := range uint64(2) {
-			result, s := apply(t, c, document(1, 2+int(revision)), nil)
+			result, s := applyConfig(t, c, document(1, 2+int(revision)), nil)
 			checkOutcome(t, result, appliedOutcome, 2+revision, "")
 			if got := s.of("stops"); !slices.Equal(got, []string{"offered", "away: node is stopping"}) {
 				t.Errorf("the events are %v", got)
@@ -211,7 +211,7 @@ func TestApplyOfARevisionThatAnotherControlStoredWaitsForNodes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		result, _ := apply(t, c, document(1), nil)
+		result, _ := applyConfig(t, c, document(1), nil)
 		checkOutcome(t, result, unchanged, 3, "")
 		if got := n1.Applied().GetRevision(); got != 3 {
 			t.Errorf("the node serves revision %d", got)

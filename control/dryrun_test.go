@@ -20,7 +20,7 @@ func TestDryRunOffersNoNewHealthCheck(t *testing.T) {
 		}})
 		offered := func(options string, dryRun bool) []byte {
 			d := Document{Data: []byte("server: {reverse_proxy: [{name: a, host: a" + options + "}]}")}
-			apply(t, c, d, &operatorv1.ApplyOptions{DryRun: dryRun})
+			applyConfig(t, c, d, &operatorv1.ApplyOptions{DryRun: dryRun})
 			return <-digests
 		}
 		const check = ", health_check: {type: http, path: /chosen}"

@@ -147,7 +147,7 @@ func TestForceSingleAndLostDiskBeginDifferentEpochs(t *testing.T) {
 func TestApplyReplacesRevisionsThatControlLost(t *testing.T) {
 	for name, act := range map[string]func(t *testing.T, c *Control) *operatorv1.ApplyResult{
 		"the active document": func(t *testing.T, c *Control) *operatorv1.ApplyResult {
-			result, _ := apply(t, c, document(2), nil)
+			result, _ := applyConfig(t, c, document(2), nil)
 			return result
 		},
 		"another document": func(t *testing.T, c *Control) *operatorv1.ApplyResult { return mustApply(t, c, document(9)) },

@@ -176,7 +176,7 @@ func (s story) of(word string) []string {
 	return out
 }
 
-func apply(t *testing.T, c *Control, d Document, o *operatorv1.ApplyOptions) (*operatorv1.ApplyResult, story) {
+func applyConfig(t *testing.T, c *Control, d Document, o *operatorv1.ApplyOptions) (*operatorv1.ApplyResult, story) {
 	t.Helper()
 	var s story
 	result, err := c.Rollouts.Apply(t.Context(), "admin", d, o, s.emit)
@@ -189,7 +189,7 @@ func apply(t *testing.T, c *Control, d Document, o *operatorv1.ApplyOptions) (*o
 // mustApply applies a config and fails the test unless every node serves it.
 func mustApply(t *testing.T, c *Control, d Document) *operatorv1.ApplyResult {
 	t.Helper()
-	result, s := apply(t, c, d, nil)
+	result, s := applyConfig(t, c, d, nil)
 	if result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED {
 		t.Fatalf("the outcome is %v: %s\n%s", result.GetOutcome(), result.GetReason(), strings.Join(s, "\n"))
 	}

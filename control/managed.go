@@ -7,7 +7,7 @@ import (
 )
 
 // Managed configures a control node that is embedded in another program, such as the Kubernetes controller. That
-// program is the only source of truth: it calls [deploy.Rollouts.Publish] and sets the endpoint lists of
+// program is the only source of truth: it calls [apply.Rollouts.Publish] and sets the endpoint lists of
 // [Control.Fleet], and operators can only read.
 //
 // A managed control node has no peers and is not a gossip member. Nodes may reach it through a relay, so it advertises

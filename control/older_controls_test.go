@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/teams"
@@ -29,13 +29,13 @@ func TestApplyWarnsOfControlsThatShowSecrets(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		join(t, c, &fleettest.Node{Name: "n1"})
-		d := deploy.Document{Data: []byte(withToken), Files: map[string][]byte{"token": []byte("first")}}
-		if _, s := apply(t, c, d, nil); len(s.of("problem")) > 0 {
+		d := apply.Document{Data: []byte(withToken), Files: map[string][]byte{"token": []byte("first")}}
+		if _, s := applyConfig(t, c, d, nil); len(s.of("problem")) > 0 {
 			t.Errorf("without other controls: %v", s)
 		}
 		connectReleasedControl(t, c)
 		d.Files = map[string][]byte{"token": []byte("second")}
-		if _, s := apply(t, c, d, nil); len(s.of("problem")) != 1 {
+		if _, s := applyConfig(t, c, d, nil); len(s.of("problem")) != 1 {
 			t.Errorf("with a control of the release: %v", s)
 		}
 	})
@@ -51,7 +51,7 @@ func TestNewerOptionsWaitForTheUpgradeOfAllControls(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		join(t, c, &fleettest.Node{Name: "n1"})
 		connectReleasedControl(t, c)
-		result, _ := apply(t, c, withOption("1"), nil)
+		result, _ := applyConfig(t, c, withOption("1"), nil)
 		if result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED ||
 			!strings.Contains(result.GetReason(), "control node c2") || !strings.Contains(result.GetReason(), "`rewrite_redirects`") {
 			t.Errorf("got %v", result)
@@ -69,7 +69,7 @@ func TestNewerOptionsWaitForTheUpgradeOfAllControls(t *testing.T) {
 
 func TestACMEFallbackSettingsWaitForAllControlNodes(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		d := deploy.Document{
+		d := apply.Document{
 			Data: []byte("server: {reverse_proxy: [{path: /, hosts: [a.example.com]}]}\nssl:\n  enabled: true\n  acme:\n" +
 				"    directory: 'http://127.0.0.1:1/a'\n    fallback: {directory: 'http://127.0.0.1:1/b', eab: {key_id: k, hmac_file: key}}\n"),
 			Files: map[string][]byte{"key": []byte(strings.Repeat("A", 32))},
@@ -83,7 +83,7 @@ func TestACMEFallbackSettingsWaitForAllControlNodes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			result, _ := apply(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
+			result, _ := applyConfig(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
 			if got := strings.Contains(result.GetReason(), "requires version 0.3.0 on every control node: upgrade c2,"); got != wantRefused {
 				t.Errorf("with a control node of cluster version %d: got %v, want refused: %v", version, result, wantRefused)
 			}
@@ -102,8 +102,8 @@ func TestOnlyUnreleasedOptionsWaitForControlNodesOf020(t *testing.T) {
 			t.Fatal(err)
 		}
 		for option, wantRefused := range map[string]bool{"priority: 1": true, "compression: true": false} {
-			d := deploy.Document{Data: []byte("server: {reverse_proxy: [{host: a, " + option + "}]}")}
-			result, _ := apply(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
+			d := apply.Document{Data: []byte("server: {reverse_proxy: [{host: a, " + option + "}]}")}
+			result, _ := applyConfig(t, c, d, &operatorv1.ApplyOptions{DryRun: true})
 			if got := strings.Contains(result.GetReason(), "requires version 0.3.0"); got != wantRefused {
 				t.Errorf("%s: got %v, want refused: %v", option, result, wantRefused)
 			}
@@ -133,7 +133,7 @@ func TestNewSyntaxWaitsForControlNodesOf030(t *testing.T) {
 				"{team: shop, server: {reverse_proxy: [{hosts: [shop.test], respond: {}}]}}":   "shop",
 				"server: {reverse_proxy: [{hosts: [shop.test], redirect: 'https://a.test/'}]}": "shop",
 			} {
-				result, _ := apply(t, c, deploy.Document{Data: []byte(text), Team: team}, &operatorv1.ApplyOptions{DryRun: true})
+				result, _ := applyConfig(t, c, apply.Document{Data: []byte(text), Team: team}, &operatorv1.ApplyOptions{DryRun: true})
 				if got := strings.Contains(result.GetReason(), "requires version 0.4.0 on every control node: upgrade c2,"); got != wantRefused {
 					t.Errorf("%s with cluster version %d: got %v, want refused: %v", text, version, result, wantRefused)
 				}
@@ -156,8 +156,8 @@ func TestSecretsWaitForControlNodesThatCanParseTheirConfig(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		join(t, c, &fleettest.Node{Name: "n1"})
-		with := func(route, value string) deploy.Document {
-			return deploy.Document{
+		with := func(route, value string) apply.Document {
+			return apply.Document{
 				Data:  []byte("server: {reverse_proxy: [{" + route + ", request_headers: {set: {A: " + value + "}}}]}"),
 				Files: map[string][]byte{"token": []byte("s3cr3t")},
 			}
@@ -168,7 +168,7 @@ func TestSecretsWaitForControlNodesThatCanParseTheirConfig(t *testing.T) {
 		addControlOfVersion(t, c, 8)
 		for _, route := range []string{"backends: ['a:1']", "host: a, response_headers: {set: {B: {literal: b}}}", "host: a, cache: false"} {
 			for value, wantRefused := range map[string]bool{"{file: token}": true, "public": false} {
-				result, _ := apply(t, c, with(route, value), &operatorv1.ApplyOptions{DryRun: true})
+				result, _ := applyConfig(t, c, with(route, value), &operatorv1.ApplyOptions{DryRun: true})
 				if got := strings.Contains(result.GetReason(), refusal); got != wantRefused {
 					t.Errorf("%s with %s: got %v, want refused: %v", route, value, result, wantRefused)
 				}

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -24,7 +24,7 @@ func TestOutOfServiceStateReachesNodes(t *testing.T) {
 		c := start(t, o)
 		n, old := &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "old", WithoutIssued: true}
 		join(t, c, n, old)
-		apply(t, c, document(1, 2), nil)
+		applyConfig(t, c, document(1, 2), nil)
 		rows, err := c.Backends.List()
 		if err != nil {
 			t.Fatal(err)
@@ -39,7 +39,7 @@ func TestOutOfServiceStateReachesNodes(t *testing.T) {
 		if _, err := out.UndrainBackend(t.Context(), address, "alice"); err != nil || len(n.Issued()) != 0 {
 			t.Errorf("undrain: %v; the node has %v", err, n.Issued())
 		}
-		if _, err := out.UndrainBackend(t.Context(), address, "alice"); !errors.Is(err, deploy.ErrInService) {
+		if _, err := out.UndrainBackend(t.Context(), address, "alice"); !errors.Is(err, apply.ErrInService) {
 			t.Errorf("a second undrain: %v", err)
 		}
 
@@ -52,7 +52,7 @@ func TestOutOfServiceStateReachesNodes(t *testing.T) {
 			}
 		}
 		if _, err := out.BeginMaintenance(t.Context(), &operatorv1.BeginMaintenanceRequest{Route: "/missing",
-			Lasts: durationpb.New(time.Hour)}, "a"); !errors.Is(err, deploy.ErrNotInConfiguration) {
+			Lasts: durationpb.New(time.Hour)}, "a"); !errors.Is(err, apply.ErrNotInConfiguration) {
 			t.Errorf("a route that does not exist: %v", err)
 		}
 		m := &operatorv1.BeginMaintenanceRequest{
@@ -71,7 +71,7 @@ func TestOutOfServiceStateReachesNodes(t *testing.T) {
 			t.Errorf("after its end, %v is listed", all)
 		}
 		out.RemoveExpired(t.Context())
-		if _, err := out.EndMaintenance(t.Context(), route, "alice"); !errors.Is(err, deploy.ErrInService) {
+		if _, err := out.EndMaintenance(t.Context(), route, "alice"); !errors.Is(err, apply.ErrInService) {
 			t.Errorf("the end of a maintenance that is over: %v", err)
 		}
 	})
@@ -81,12 +81,12 @@ func TestOutOfServiceStateReachesNodes(t *testing.T) {
 func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
-		apply(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: a, port: 1}]}")}, nil)
+		applyConfig(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: a, port: 1}]}")}, nil)
 		if _, err := c.OutOfService.DrainBackend(t.Context(),
 			&operatorv1.DrainBackendRequest{Address: "a:1", Force: true, Message: "new disk"}, "alice"); err != nil {
 			t.Fatal(err)
 		}
-		apply(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: b, port: 1}]}")}, nil)
+		applyConfig(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: b, port: 1}]}")}, nil)
 		rows, err := c.Backends.List()
 		if err != nil || len(rows) != 2 {
 			t.Fatalf("the backends are %v, %v", rows, err)
@@ -96,7 +96,7 @@ func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 			t.Errorf("the drained one is %v", got)
 		}
 		if _, err := c.OutOfService.DrainBackend(t.Context(), &operatorv1.DrainBackendRequest{Address: "a:1"},
-			"alice"); !errors.Is(err, deploy.ErrNotInConfiguration) {
+			"alice"); !errors.Is(err, apply.ErrNotInConfiguration) {
 			t.Errorf("drained again: %v", err)
 		}
 		if _, err := c.OutOfService.UndrainBackend(t.Context(), "a:1", "alice"); err != nil {

@@ -16,9 +16,9 @@ func TestNarrowedRouteCountsAsRemoved(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		mustApply(t, c, config("/api/v1"))
 		mustApply(t, c, config("/api"))
-		result, _ := apply(t, c, config("/apl"), nil)
+		result, _ := applyConfig(t, c, config("/apl"), nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "this removes 1 of 1 route")
-		result, _ = apply(t, c, config("/apl"), &operatorv1.ApplyOptions{AllowRemovals: true})
+		result, _ = applyConfig(t, c, config("/apl"), &operatorv1.ApplyOptions{AllowRemovals: true})
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 3, "")
 	})
 }

@@ -34,11 +34,11 @@ func TestJournalHasRevisionsAndRollbacks(t *testing.T) {
 		if err := c.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		apply(t, c, document(1), &operatorv1.ApplyOptions{Message: "the first"})
+		applyConfig(t, c, document(1), &operatorv1.ApplyOptions{Message: "the first"})
 		mustApply(t, c, document(2))
 		rollback(t, c, 1, nil)
-		apply(t, c, document(1), nil) // unchanged, so no event
-		apply(t, c, document(3), &operatorv1.ApplyOptions{DryRun: true})
+		applyConfig(t, c, document(1), nil) // unchanged, so no event
+		applyConfig(t, c, document(3), &operatorv1.ApplyOptions{DryRun: true})
 		mustApply(t, c, document(3))
 		want := []string{
 			"revision-applied revision 1 by admin: the first",
@@ -74,11 +74,11 @@ func TestJournalHasRefusedRevisions(t *testing.T) {
 		n1.SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal {
 			return []*fleetv1.Refusal{fleettest.Refusal("server.port", "in use")}
 		})
-		apply(t, c, document(1), &operatorv1.ApplyOptions{DryRun: true})
+		applyConfig(t, c, document(1), &operatorv1.ApplyOptions{DryRun: true})
 		if got := journalOf(c, "revision"); len(got) > 0 {
 			t.Errorf("a dry run is in the journal: %v", got)
 		}
-		apply(t, c, document(1), nil)
+		applyConfig(t, c, document(1), nil)
 		if got := journalOf(c, "revision"); !slices.Equal(got, []string{
 			"revision-refused revision 1 by admin: node n1 refuses it: server.port: in use",
 		}) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -154,7 +154,7 @@ func TestOldRevisionsKeepOnlyTheirHistoryEntry(t *testing.T) {
 		if _, _, _, err := c.Revisions.Document(1); err == nil {
 			t.Error("a line has a document")
 		} else {
-			errorIs(t, err, deploy.ErrNoRevision)
+			errorIs(t, err, apply.ErrNoRevision)
 		}
 		result, _ = rollback(t, c, 2, nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, store.MaxFullRevisions+2, "")
@@ -194,7 +194,7 @@ func TestDiffWithAnEarlierRevision(t *testing.T) {
 			t.Errorf("got %v, %v", m, err)
 		}
 		_, err := c.Revisions.Diff(document(1), 3)
-		errorIs(t, err, deploy.ErrNoRevision)
+		errorIs(t, err, apply.ErrNoRevision)
 	})
 }
 
@@ -202,7 +202,7 @@ func TestDiffWithAnEarlierRevision(t *testing.T) {
 func TestRevisionMessageHasNoControlCharacters(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
-		apply(t, c, document(1), &operatorv1.ApplyOptions{Message: "shop\n\u009b31m v2\u202e"})
+		applyConfig(t, c, document(1), &operatorv1.ApplyOptions{Message: "shop\n\u009b31m v2\u202e"})
 		if got := c.Revisions.List(0)[0].GetMessage(); got != "shop\n"+`\x9b31m v2\u202e` {
 			t.Errorf("the message is %q", got)
 		}

@@ -19,7 +19,7 @@ func TestPrepareTimeoutNamesTheNodeAndChangesNothing(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		good, slow := &fleettest.Node{Name: "good"}, &fleettest.Node{Name: "slow", IgnoreOffers: true}
 		join(t, c, good, slow)
-		result, s := apply(t, c, document(1), shortTimeout())
+		result, s := applyConfig(t, c, document(1), shortTimeout())
 		checkOutcome(t, result, refused, 0, "node slow timed out preparing the revision")
 		if got := s.of("slow"); got[len(got)-1] != "timed_out: timed out preparing the revision" {
 			t.Errorf("the events are %v", got)
@@ -56,7 +56,7 @@ func TestNodeThatConfirmsAnotherReleaseMakesTheApplyIncomplete(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		join(t, c, &fleettest.Node{Name: "liar", ConfirmWrongRelease: true})
-		result, _ := apply(t, c, document(1), nil)
+		result, _ := applyConfig(t, c, document(1), nil)
 		checkOutcome(t, result, incomplete, 1, "node liar refuses it: reports serving a bundle other than")
 	})
 }

@@ -44,7 +44,7 @@ func TestApplyReachesEveryNode(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
 		join(t, c, nodes...)
-		result, s := apply(t, c, document(1, 2), &operatorv1.ApplyOptions{Message: "first"})
+		result, s := applyConfig(t, c, document(1, 2), &operatorv1.ApplyOptions{Message: "first"})
 		checkOutcome(t, result, appliedOutcome, 1, "")
 		checkRevision(t, c, 1, nodes...)
 		if got := s.of("created"); !slices.Equal(got, []string{"listener default", "route /p1", "route /p2"}) {
@@ -86,7 +86,7 @@ func TestApplyInvalidConfig(t *testing.T) {
 			Files: map[string][]byte{"c.pem": []byte("x"), "k.pem": []byte("y")}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			result, s := apply(t, c, d, nil)
+			result, s := applyConfig(t, c, d, nil)
 			checkOutcome(t, result, refused, 1, "the config has errors")
 			if len(s.of("problem")) == 0 || len(s.of("created")) > 0 || len(s.of("n1")) > 0 {
 				t.Errorf("the events are %v", s)
@@ -102,17 +102,17 @@ func TestReapplyCreatesNoRevision(t *testing.T) {
 		n := &fleettest.Node{Name: "n1"}
 		join(t, c, n)
 		mustApply(t, c, document(1))
-		result, s := apply(t, c, document(1), nil)
+		result, s := applyConfig(t, c, document(1), nil)
 		checkOutcome(t, result, unchanged, 1, "")
 		if !slices.Equal(s, story{"n1 committed"}) {
 			t.Errorf("the events are %v", s)
 		}
 		same := document(1)
 		same.Data = append([]byte("# a comment\n"), same.Data...)
-		result, _ = apply(t, c, same, nil)
+		result, _ = applyConfig(t, c, same, nil)
 		checkOutcome(t, result, unchanged, 1, "")
 		for _, o := range []*operatorv1.ApplyOptions{{DryRun: true}, {Detach: true}} {
-			result, _ = apply(t, c, document(1), o)
+			result, _ = applyConfig(t, c, document(1), o)
 			checkOutcome(t, result, unchanged, 1, "")
 		}
 		checkRevision(t, c, 1, n)
@@ -127,7 +127,7 @@ func TestReapplyReportsOutdatedNodes(t *testing.T) {
 		n := &fleettest.Node{Name: "n1", Refuse: refusing("in use")}
 		join(t, c, n)
 		testenv.Eventually(t, "refused", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "rejected" })
-		result, _ := apply(t, c, document(1), nil)
+		result, _ := applyConfig(t, c, document(1), nil)
 		checkOutcome(t, result, incomplete, 1, "node n1 refuses it: server.port: in use")
 	})
 }
@@ -137,18 +137,18 @@ func TestApplyExpectsARevision(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		n := &fleettest.Node{Name: "n1"}
 		join(t, c, n)
-		result, _ := apply(t, c, document(1), &operatorv1.ApplyOptions{ExpectRevision: 1})
+		result, _ := applyConfig(t, c, document(1), &operatorv1.ApplyOptions{ExpectRevision: 1})
 		checkOutcome(t, result, refused, 0, "revision 0 is active, not 1 as expected")
 		checkRevision(t, c, 0, n)
 		mustApply(t, c, document(1))
-		result, s := apply(t, c, document(2), &operatorv1.ApplyOptions{ExpectRevision: 7})
+		result, s := applyConfig(t, c, document(2), &operatorv1.ApplyOptions{ExpectRevision: 7})
 		checkOutcome(t, result, refused, 1, "revision 1 is active, not 7 as expected")
 		if len(s) > 0 {
 			t.Errorf("the events are %v", s)
 		}
-		result, _ = apply(t, c, document(1), &operatorv1.ApplyOptions{ExpectRevision: 7}) // even if the config is already active
+		result, _ = applyConfig(t, c, document(1), &operatorv1.ApplyOptions{ExpectRevision: 7}) // even if the config is already active
 		checkOutcome(t, result, refused, 1, "")
-		result, _ = apply(t, c, document(2), &operatorv1.ApplyOptions{ExpectRevision: 1})
+		result, _ = applyConfig(t, c, document(2), &operatorv1.ApplyOptions{ExpectRevision: 1})
 		checkOutcome(t, result, appliedOutcome, 2, "")
 	})
 }
@@ -159,7 +159,7 @@ func TestDryRunPreparesEverywhereAndChangesNothing(t *testing.T) {
 		good, bad := &fleettest.Node{Name: "good"}, &fleettest.Node{Name: "bad"}
 		join(t, c, good)
 		mustApply(t, c, document(1))
-		result, s := apply(t, c, document(2), &operatorv1.ApplyOptions{DryRun: true})
+		result, s := applyConfig(t, c, document(2), &operatorv1.ApplyOptions{DryRun: true})
 		checkOutcome(t, result, dryRun, 1, "")
 		if got := s.of("good"); !slices.Equal(got, []string{"offered", "prepared"}) {
 			t.Errorf("the events are %v", got)
@@ -172,7 +172,7 @@ func TestDryRunPreparesEverywhereAndChangesNothing(t *testing.T) {
 		join(t, c, bad)
 		testenv.Eventually(t, "serving", func() bool { return bad.Applied() != nil })
 		bad.SetRefuse(refusing("in use"))
-		result, _ = apply(t, c, document(2), &operatorv1.ApplyOptions{DryRun: true})
+		result, _ = applyConfig(t, c, document(2), &operatorv1.ApplyOptions{DryRun: true})
 		checkOutcome(t, result, refused, 1, "node bad refuses it: server.port: in use")
 		checkRevision(t, c, 1, good, bad)
 	})
@@ -185,7 +185,7 @@ func TestRefusalByOneNodeChangesNothing(t *testing.T) {
 		join(t, c, good, bad)
 		mustApply(t, c, document(1))
 		bad.SetRefuse(refusing("in use"))
-		result, s := apply(t, c, document(2), nil)
+		result, s := applyConfig(t, c, document(2), nil)
 		checkOutcome(t, result, refused, 1, "node bad refuses it: server.port: in use")
 		if got := s.of("bad"); !slices.Equal(got, []string{"offered", "refused: server.port: in use"}) {
 			t.Errorf("the events of bad are %v", got)
@@ -198,7 +198,7 @@ func TestRefusalByOneNodeChangesNothing(t *testing.T) {
 			t.Errorf("the status is %v", status)
 		}
 		bad.SetRefuse(nil)
-		result, _ = apply(t, c, document(3), nil)
+		result, _ = applyConfig(t, c, document(3), nil)
 		checkOutcome(t, result, appliedOutcome, 2, "")
 		checkRevision(t, c, 2, good, bad)
 	})
@@ -209,7 +209,7 @@ func TestDetachedApplyDoesNotWaitForCommits(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		slow := &fleettest.Node{Name: "slow", IgnoreCommits: true}
 		join(t, c, slow)
-		result, s := apply(t, c, document(1), &operatorv1.ApplyOptions{Detach: true})
+		result, s := applyConfig(t, c, document(1), &operatorv1.ApplyOptions{Detach: true})
 		checkOutcome(t, result, detached, 1, "")
 		if got := s.of("slow"); got[len(got)-1] != "prepared" {
 			t.Errorf("the events are %v", got)
@@ -223,7 +223,7 @@ func TestDetachedApplyDoesNotWaitForCommits(t *testing.T) {
 func TestApplyWithoutANode(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
-		result, _ := apply(t, c, document(1), nil)
+		result, _ := applyConfig(t, c, document(1), nil)
 		checkOutcome(t, result, appliedOutcome, 1, "")
 		n := &fleettest.Node{Name: "late"}
 		join(t, c, n)
@@ -350,16 +350,16 @@ func TestSameRequestCreatesOneRevision(t *testing.T) {
 		join(t, c, n)
 		request := store.NewRequestID()
 		once := &operatorv1.ApplyOptions{RequestId: request[:]}
-		result, _ := apply(t, c, document(1), once)
+		result, _ := applyConfig(t, c, document(1), once)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 1, "")
-		result, s := apply(t, c, document(1), once)
+		result, s := applyConfig(t, c, document(1), once)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 1, "")
 		if got := s.of("n1"); !slices.Equal(got, []string{"committed"}) {
 			t.Errorf("the events of the retry are %v", got)
 		}
 		// The retry does not replace a later revision.
 		mustApply(t, c, document(2))
-		result, _ = apply(t, c, document(1), once)
+		result, _ = applyConfig(t, c, document(1), once)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2,
 			"stored as revision 1, but since superseded by revision 2")
 		checkRevision(t, c, 2, n)

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -94,11 +94,11 @@ func TestMaintenanceFollowsTheRoute(t *testing.T) {
 
 func TestMaintenanceCoversBothNamesDuringWaves(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(judge.Inconclusive, ""))
 		mustApply(t, c, routesDocument("name: a, path: /a", "name: b, path: /b"))
 		closeRoute(t, c, "a")
 		o := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}
-		apply(t, c, routesDocument("name: a2, path: /a", "name: b2, path: /b"), o)
+		applyConfig(t, c, routesDocument("name: a2, path: /a", "name: b2, path: /b"), o)
 		if got := nodes[0].Issued(); len(got) != 2 {
 			t.Errorf("at the start of the rollout the node has %v, want entries for a and a2", got)
 		}
@@ -139,7 +139,7 @@ func TestMaintenanceFollowsARestore(t *testing.T) {
 
 func TestWavesDoNotMoveTheNameOfAClosedRoute(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		c, _ := fourNodes(t, t.TempDir(), verdictOf(judge.Inconclusive, ""))
 		mustApply(t, c, routesDocument("name: shop, path: /shop", "name: blog, path: /blog"))
 		closeRoute(t, c, "shop")
 		o := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -50,8 +50,8 @@ func TestSecretOfControlsIsKeptAndHidden(t *testing.T) {
 		n := &fleettest.Node{Name: "n1"}
 		join(t, c, n)
 		secret := tsigSecret(1)
-		document := deploy.Document{Data: []byte(withRecords), Files: tsigFile(1)}
-		result, _ := apply(t, c, document, &operatorv1.ApplyOptions{DryRun: true})
+		document := apply.Document{Data: []byte(withRecords), Files: tsigFile(1)}
+		result, _ := applyConfig(t, c, document, &operatorv1.ApplyOptions{DryRun: true})
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, 0, "")
 		if stored := storedSecrets(t, c); len(stored) > 0 {
 			t.Errorf("a dry run has stored %v", stored)
@@ -89,7 +89,7 @@ func TestSecretOfControlsIsKeptAndHidden(t *testing.T) {
 		if held := c.Revisions.StoredFiles([]string{"tsig.key"}); len(held) != 1 {
 			t.Errorf("held are %v", held)
 		}
-		result, _ = apply(t, c, Document{Data: []byte(withRecords)}, nil)
+		result, _ = applyConfig(t, c, Document{Data: []byte(withRecords)}, nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 1, "")
 	})
 }

@@ -31,7 +31,7 @@ func TestSecretsAreHidden(t *testing.T) {
 		if shown := documentOf(t, c, 0); string(shown) != withToken {
 			t.Errorf("the document is %s", shown)
 		}
-		result, _ = apply(t, c, Document{Data: []byte(withToken)}, nil)
+		result, _ = applyConfig(t, c, Document{Data: []byte(withToken)}, nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 2, "")
 
 		explained := func() []string {

@@ -193,7 +193,7 @@ func TestCachedResourcesEqualTheDecodedBundle(t *testing.T) {
 		if changes := diff.Resources(want, kept); len(changes) > 0 || again.Digest() != active.Bundle.Digest() {
 			t.Errorf("it means something else: %v", changes)
 		}
-		result, s := apply(t, c, document(1, 3), nil)
+		result, s := applyConfig(t, c, document(1, 3), nil)
 		checkOutcome(t, result, appliedOutcome, 2, "")
 		if created, removed := s.of("created"), s.of("removed"); len(created) != 1 || len(removed) != 1 {
 			t.Errorf("the next apply creates %v and removes %v, want one route each", created, removed)

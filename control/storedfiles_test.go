@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -18,13 +18,13 @@ func TestReturnedConfigAppliesWithoutItsFiles(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		pair := certtest.New(t).Issue(t, "a.example.com")
-		d := deploy.Document{Data: []byte(secured), Files: map[string][]byte{
+		d := apply.Document{Data: []byte(secured), Files: map[string][]byte{
 			"./cert.pem": pair.ChainPEM, "./key.pem": pair.KeyPEM, "ca.pem": pair.ChainPEM,
 		}}
 		if held := c.Revisions.StoredFiles([]string{"./cert.pem"}); len(held) > 0 {
 			t.Errorf("before the first apply %v are held", held)
 		}
-		result, s := apply(t, c, Document{Data: d.Data}, nil)
+		result, s := applyConfig(t, c, Document{Data: d.Data}, nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 0, "the config has errors")
 		if got := s.of("problem"); !slices.Equal(got, []string{"4 server.reverse_proxy[0].tls.ca_file", "7 ssl.cert_file", "8 ssl.key_file"}) {
 			t.Errorf("the problems are %v", got)
@@ -59,12 +59,12 @@ func TestReturnedConfigAppliesWithoutItsFiles(t *testing.T) {
 
 		// A file sent with the config takes precedence. Naming a file that is not stored is an error.
 		renewed := certtest.New(t).Issue(t, "a.example.com")
-		result, _ = apply(t, c, Document{Data: back,
+		result, _ = applyConfig(t, c, Document{Data: back,
 			Files: map[string][]byte{"./cert.pem": renewed.ChainPEM, "./key.pem": renewed.KeyPEM}}, nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "")
-		result, _ = apply(t, c, Document{Data: back, Files: map[string][]byte{"./cert.pem": pair.ChainPEM}}, nil)
+		result, _ = applyConfig(t, c, Document{Data: back, Files: map[string][]byte{"./cert.pem": pair.ChainPEM}}, nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "the config has errors")
-		result, _ = apply(t, c, Document{Data: []byte(strings.Replace(secured, "./key.pem", "./elsewhere.pem", 1))}, nil)
+		result, _ = applyConfig(t, c, Document{Data: []byte(strings.Replace(secured, "./key.pem", "./elsewhere.pem", 1))}, nil)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "the config has errors")
 		checkRevision(t, c, 2)
 	})

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -40,11 +40,11 @@ func TestTeamInheritsDefaultsWhoseFileNoRouteUses(t *testing.T) {
 				mustApply(t, c, cluster)
 			}
 			if createTeams(t, c, "shop"); !teamFirst {
-				result, _ := apply(t, c, teamDocument("shop", "web", ""), nil)
+				result, _ := applyConfig(t, c, teamDocument("shop", "web", ""), nil)
 				checkOutcome(t, result, refused, 1, "errors") // asks an admin to apply the config with its files
 			}
 			revision := mustApply(t, c, cluster).GetRevision()
-			result, _ := apply(t, c, cluster, nil)
+			result, _ := applyConfig(t, c, cluster, nil)
 			checkOutcome(t, result, unchanged, revision, "")
 			mustApply(t, c, teamDocument("shop", "web", ""))
 			checkPolicies(t, c, "shop/web", "api_key")
@@ -85,11 +85,11 @@ func TestListenerAndTeamBackendConflictInEitherOrder(t *testing.T) {
 				c, listener := start(t, optionsFor(t.TempDir())), withServer(listeners[i%len(listeners)])
 				mustApply(t, c, listener)
 				createTeams(t, c, "shop")
-				result, _ := apply(t, c, backend(options), nil)
+				result, _ := applyConfig(t, c, backend(options), nil)
 				checkOutcome(t, result, refused, 1, "errors")
 				mustApply(t, c, withServer(""))
 				mustApply(t, c, backend(options))
-				result, _ = apply(t, c, listener, nil)
+				result, _ = applyConfig(t, c, listener, nil)
 				checkOutcome(t, result, refused, 3, "errors")
 				checkOutcome(t, rollBackTeam(t, c, "", 1), refused, 3, "errors")
 			})
@@ -103,7 +103,7 @@ func TestStoredViolationOnlyWarnsTheAdmin(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		createTeams(t, c, "shop")
 		addMember(t, c, "shop/api", "127.0.0.1:7401", 0)
-		if result, events := apply(t, c, document(1), nil); result.GetOutcome() != teamApplied || len(events.of("problem")) != 1 {
+		if result, events := applyConfig(t, c, document(1), nil); result.GetOutcome() != teamApplied || len(events.of("problem")) != 1 {
 			t.Errorf("got %v after %q, want a new revision and one warning", result, events)
 		}
 		restoreInto(t, c, c)
@@ -157,7 +157,7 @@ func TestMaintenanceCoversLaterPartsOfATeamsRoute(t *testing.T) {
 func TestNodeThatRejectsTheActiveRevisionDoesNotBlockTeams(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
-		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(judge.NotWorse, ""))
 		createTeams(t, c, "shop")
 		refuse := func(reason string) func(*fleetv1.Release) []*fleetv1.Refusal {
 			return func(*fleetv1.Release) []*fleetv1.Refusal { return []*fleetv1.Refusal{fleettest.Refusal("", reason)} }
@@ -166,16 +166,16 @@ func TestNodeThatRejectsTheActiveRevisionDoesNotBlockTeams(t *testing.T) {
 		testenv.Eventually(t, "n0 rejects the active revision", func() bool { return c.fleet.Nodes()[0].Rejected })
 
 		for i, o := range []*operatorv1.ApplyOptions{nil, inWaves} {
-			result, events := apply(t, c, teamDocument("shop", fmt.Sprint("v", i), ""), o)
+			result, events := applyConfig(t, c, teamDocument("shop", fmt.Sprint("v", i), ""), o)
 			checkOutcome(t, result, teamApplied, uint64(2+i), "")
 			if text := fmt.Sprint(result, events, c.Waves.Status()); strings.Contains(text, "secret") {
 				t.Errorf("the output names another team's route: %s", text)
 			}
 		}
-		result, _ := apply(t, c, document(2), nil)
+		result, _ := applyConfig(t, c, document(2), nil)
 		checkOutcome(t, result, refused, 3, "lab/secret")
 		nodes[0].SetRefuse(refuse("route shop/v2: invalid"))
-		result, _ = apply(t, c, teamDocument("shop", "v2", ""), nil)
+		result, _ = applyConfig(t, c, teamDocument("shop", "v2", ""), nil)
 		checkOutcome(t, result, refused, 3, "shop/v2: invalid")
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -70,9 +70,9 @@ func TestOwnersApplyAndRollBackIndependently(t *testing.T) {
 		}
 
 		c = start(t, o)
-		result, _ := apply(t, c, teamDocument("shop", "v2", ""), &operatorv1.ApplyOptions{ExpectRevision: 4})
+		result, _ := applyConfig(t, c, teamDocument("shop", "v2", ""), &operatorv1.ApplyOptions{ExpectRevision: 4})
 		checkOutcome(t, result, unchanged, 6, "")
-		result, _ = apply(t, c, teamDocument("shop", "v3", ""), &operatorv1.ApplyOptions{ExpectRevision: 3})
+		result, _ = applyConfig(t, c, teamDocument("shop", "v3", ""), &operatorv1.ApplyOptions{ExpectRevision: 3})
 		checkOutcome(t, result, refused, 6, "as expected")
 		checkOutcome(t, rollBackTeam(t, c, "shop", 0), teamApplied, 7, "")
 		checkRouteNames(t, c, "/p2 blog/v2 shop/v1")
@@ -153,7 +153,7 @@ func TestTeamUsesOnlyItsOwnStoredFiles(t *testing.T) {
 		for _, team := range []string{"blog", ""} {
 			d := teamDocument("blog", "v1", secret)
 			d.Team = team
-			result, _ := apply(t, c, d, nil)
+			result, _ := applyConfig(t, c, d, nil)
 			checkOutcome(t, result, refused, 2, "errors")
 		}
 	})
@@ -211,12 +211,12 @@ func TestMaintenanceCoversThePartsOfATeamsRoute(t *testing.T) {
 func TestTeamWaitsForAnotherTeamsWaves(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
-		verdict := verdictOf(evidence.NotWorse, "")
-		good := verdict.Swap(&evidence.Result{})
+		verdict := verdictOf(judge.NotWorse, "")
+		good := verdict.Swap(&judge.Result{})
 		c, _ := fourNodes(t, t.TempDir(), verdict)
 		createTeams(t, c, "shop", "blog")
 		detach := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}
-		result, _ := apply(t, c, teamDocument("shop", "v1", ""), detach)
+		result, _ := applyConfig(t, c, teamDocument("shop", "v1", ""), detach)
 		checkOutcome(t, result, detached, 1, "")
 		_, err := c.Waves.ChangeFor(t.Context(), "blog", operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, nil)
 		errorIs(t, err, teams.ErrOutsideGrant)
@@ -275,13 +275,13 @@ func BenchmarkTeamApply(b *testing.B) {
 				createTeams(b, c, "t0")
 				for i := 1; i < teamCount; i++ {
 					createTeams(b, c, fmt.Sprint("t", i))
-					apply(Document{Team: fmt.Sprint("t", i), Data: config(i, 1, 0)})
+					applyConfig(Document{Team: fmt.Sprint("t", i), Data: config(i, 1, 0)})
 				}
 			}
-			apply(versions[0])
+			applyConfig(versions[0])
 			b.ReportAllocs()
 			for i := 1; b.Loop(); i++ {
-				apply(versions[i%2])
+				applyConfig(versions[i%2])
 			}
 		})
 	}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/problems"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -100,16 +100,16 @@ func TestPredictedHarmIsRefusedUnlessAccepted(t *testing.T) {
 		// The active config's strategy applies, although the new one names none.
 		closed := Document{Data: []byte("server: {reverse_proxy: [{name: web, path: /web, port: 2}]}")}
 		for _, o := range []*operatorv1.ApplyOptions{{DryRun: true}, {}} {
-			result, _ := apply(t, c, closed, o)
+			result, _ := applyConfig(t, c, closed, o)
 			checkOutcome(t, result, refused, 1, "100% of the recent successful requests: requests to route web would have no reachable")
 			if !result.GetPredictedHarm() {
 				t.Errorf("with %v, the result %v is not marked as predicted harm", o, result)
 			}
 			awaitNothingPrepared(t, n.Node)
 		}
-		result, _ := apply(t, c, closed, &operatorv1.ApplyOptions{DryRun: true, NoBackendContact: true})
+		result, _ := applyConfig(t, c, closed, &operatorv1.ApplyOptions{DryRun: true, NoBackendContact: true})
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, 1, "")
-		result, _ = apply(t, c, closed, &operatorv1.ApplyOptions{AcceptHarm: true})
+		result, _ = applyConfig(t, c, closed, &operatorv1.ApplyOptions{AcceptHarm: true})
 		checkOutcome(t, result, appliedOutcome, 2, "")
 		if all, err := c.store.Watches(); err != nil || len(all) != 1 || !slices.Equal(all[0].GetAccepted(), []string{"web"}) {
 			t.Errorf("got the watches %v, %v, want one that accepts the harm to web", all, err)
@@ -122,7 +122,7 @@ func TestWatchRollsBackOnOneNode(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c, n := startWatched(t, t.TempDir())
 		n.fail("web", 2)
-		result, _ := apply(t, c, watchedDocument("port: 2"), safely)
+		result, _ := applyConfig(t, c, watchedDocument("port: 2"), safely)
 		checkOutcome(t, result, refused, 3, "route web: 100% of")
 		checkRevision(t, c, 3, n.Node)
 		history := c.Revisions.List(0)
@@ -144,7 +144,7 @@ func TestWatchEndsByItself(t *testing.T) {
 		mustApply(t, c, watchedDocument("port: 1"))
 		for i, watch := range []string{"0s", "1ms"} {
 			d := Document{Data: []byte(strings.Replace(string(watchedDocument("port: 2").Data), "1h", watch, 1))}
-			result, _ := apply(t, c, d, safely)
+			result, _ := applyConfig(t, c, d, safely)
 			checkOutcome(t, result, appliedOutcome, uint64(i+2), "")
 			if got := len(c.Rollouts.Watches.List()); got != i {
 				t.Errorf("with watch: %s, there are %d watches, want %d", watch, got, i)
@@ -164,7 +164,7 @@ func TestWatchKeepsANewRestriction(t *testing.T) {
 		join(t, c, other.Node)
 		n.fail("web", 2)
 		other.fail("web", 2)
-		result, _ := apply(t, c, watchedDocument("port: 2, ip: {allow: [10.0.0.0/8]}"), safely)
+		result, _ := applyConfig(t, c, watchedDocument("port: 2, ip: {allow: [10.0.0.0/8]}"), safely)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE, 2, "would remove an access restriction")
 		checkRevision(t, c, 2, n.Node, other.Node)
 		reported := func() bool {
@@ -241,10 +241,10 @@ func TestWatchSurvivesARestart(t *testing.T) {
 func TestWatchOfARevisionThatWavesRolledBackIsRemoved(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
-		c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Worse, "route /p2: 100% failed")))
+		c := start(t, judged(optionsFor(t.TempDir()), verdictOf(judge.Worse, "route /p2: 100% failed")))
 		join(t, c, newBusyNode("n1").Node, newBusyNode("n2").Node)
 		mustApply(t, c, document(1))
-		result, _ := apply(t, c, document(1, 2), &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_SAFE})
+		result, _ := applyConfig(t, c, document(1, 2), &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_SAFE})
 		checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
 		testenv.Eventually(t, "the watch is removed", func() bool {
 			all, err := c.store.Watches()

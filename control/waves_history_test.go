@@ -6,15 +6,15 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/judge"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 func TestHistoryKeepsRolledBackRevisions(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		verdict := verdictOf(evidence.Worse, "it fails")
+		verdict := verdictOf(judge.Worse, "it fails")
 		c, nodes := fourNodes(t, t.TempDir(), verdict)
-		apply(t, c, document(1, 2), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Message: "first"})
+		applyConfig(t, c, document(1, 2), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Message: "first"})
 		awaitReturn(t, c, nodes...)
 		result, err := c.Rollouts.Rollback(t.Context(), "admin", 2, nil, new(story).emit)
 		if err != nil {
@@ -22,13 +22,13 @@ func TestHistoryKeepsRolledBackRevisions(t *testing.T) {
 		}
 		checkOutcome(t, result, refused, 1, "revision 2 was rolled back")
 
-		verdict.Store(&evidence.Result{Verdict: evidence.Inconclusive})
-		apply(t, c, document(1, 3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Message: "second", Detach: true})
+		verdict.Store(&judge.Result{Verdict: judge.Inconclusive})
+		applyConfig(t, c, document(1, 3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Message: "second", Detach: true})
 		if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); err != nil {
 			t.Fatal(err)
 		}
-		verdict.Store(&evidence.Result{Verdict: evidence.NotWorse})
-		result, _ = apply(t, c, document(1, 4), inWaves)
+		verdict.Store(&judge.Result{Verdict: judge.NotWorse})
+		result, _ = applyConfig(t, c, document(1, 4), inWaves)
 		checkOutcome(t, result, appliedOutcome, 4, "")
 
 		rows, err := c.Waves.RolledBack(0)

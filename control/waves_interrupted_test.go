@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
-	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -31,7 +31,7 @@ func checkAborted(t *testing.T, c *Control, nodes []*fleettest.Node) {
 
 func TestRestoreEndsARolloutInWaves(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(judge.Inconclusive, ""))
 		backup := backupOf(t, c)
 		begin(t, c, nodes)
 		restoreFrom(t, c, backup)
@@ -41,7 +41,7 @@ func TestRestoreEndsARolloutInWaves(t *testing.T) {
 
 func TestNewReleaseKeyEndsARolloutInWaves(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, "")))
+		c := start(t, judged(optionsFor(t.TempDir()), verdictOf(judge.Inconclusive, "")))
 		nodes := []*fleettest.Node{newTrustingNode("n1").Node, newTrustingNode("n2").Node}
 		join(t, c, nodes...)
 		mustApply(t, c, document(1))
@@ -53,10 +53,10 @@ func TestNewReleaseKeyEndsARolloutInWaves(t *testing.T) {
 
 func TestRestoreAfterARolledBackRolloutIsInTheJournal(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		verdict := verdictOf(evidence.Worse, "route /p2: 100% failed")
+		verdict := verdictOf(judge.Worse, "route /p2: 100% failed")
 		c, nodes := fourNodes(t, t.TempDir(), verdict)
 		backup := backupOf(t, c)
-		apply(t, c, document(1, 2), inWaves)
+		applyConfig(t, c, document(1, 2), inWaves)
 		awaitReturn(t, c, nodes...)
 		if restored := eventsOf(c, journal.RevisionRestored); len(restored) > 0 {
 			t.Errorf("the return of the nodes looks like a restore: %q", restored)
@@ -68,7 +68,7 @@ func TestRestoreAfterARolledBackRolloutIsInTheJournal(t *testing.T) {
 
 func TestNodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
+		o := judged(optionsFor(t.TempDir()), verdictOf(judge.Inconclusive, ""))
 		o.Members = func() []Member {
 			return []Member{{Name: "n1", State: "alive"}, {Name: "n2", State: "alive"}, {Name: "n3", State: "alive"}}
 		}
@@ -111,7 +111,7 @@ type interrupted struct {
 
 func startInterrupted(t *testing.T) *interrupted {
 	i := &interrupted{options: optionsFor(t.TempDir()), nodes: []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}}
-	i.Control = run(t, judged(i.options, verdictOf(evidence.Inconclusive, "")))
+	i.Control = run(t, judged(i.options, verdictOf(judge.Inconclusive, "")))
 	for _, n := range i.nodes {
 		n.Connect(serving(i.Control, enrol(t, i.Control, n.Name)))
 	}
@@ -122,7 +122,7 @@ func startInterrupted(t *testing.T) *interrupted {
 
 // restart stops the control node's loops first, so that the rollout is left unchanged, and restarts it with
 // o.
-func (i *interrupted) restart(t *testing.T, o Options, verdict evidence.Verdict) {
+func (i *interrupted) restart(t *testing.T, o Options, verdict judge.Verdict) {
 	t.Helper()
 	stopAll(t, i.Control, i.nodes...)
 	i.Control = start(t, judged(o, verdictOf(verdict, "route /p2: 100% failed")))
@@ -145,12 +145,12 @@ func TestWavesDoNotBeginAfterTheControlStopsDuringThePreparation(t *testing.T) {
 			}
 		})
 		errorIs(t, err, fleet.ErrClosed)
-		i.restart(t, i.options, evidence.NotWorse)
+		i.restart(t, i.options, judge.NotWorse)
 		checkRevision(t, i.Control, 1, i.nodes...)
 		if r := i.Waves.Latest(); r != nil {
 			t.Errorf("the rollout %v has begun", r)
 		}
-		result, _ := apply(t, i.Control, document(1, 2), inWaves)
+		result, _ := applyConfig(t, i.Control, document(1, 2), inWaves)
 		checkOutcome(t, result, appliedOutcome, 2, "")
 	})
 }
@@ -161,7 +161,7 @@ func TestForceSingleEndsARolloutInWaves(t *testing.T) {
 		begin(t, i.Control, i.nodes)
 		o := i.options
 		o.Replication.ForceSingle = true
-		i.restart(t, o, evidence.Inconclusive)
+		i.restart(t, o, judge.Inconclusive)
 		checkAborted(t, i.Control, i.nodes)
 	})
 }
@@ -171,13 +171,13 @@ func TestRolloutInWavesContinuesAfterACrashInTheLastCommit(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		crash   func(*testing.T, *Control, *storev1.Rollout) // the writes that precede the crash
-		verdict evidence.Verdict
+		verdict judge.Verdict
 		state   string
 		number  uint64
 	}{
-		{"the epoch has begun", beginEpochOf, evidence.NotWorse, "done", 2},
-		{"the epoch has begun, and the revision is worse", beginEpochOf, evidence.Worse, "rolled_back", 1},
-		{"the revision is active", activate, evidence.Worse, "done", 2},
+		{"the epoch has begun", beginEpochOf, judge.NotWorse, "done", 2},
+		{"the epoch has begun, and the revision is worse", beginEpochOf, judge.Worse, "rolled_back", 1},
+		{"the revision is active", activate, judge.Worse, "done", 2},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) {

@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
-	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -23,13 +23,13 @@ type waveOnDisk struct {
 	*Control
 	dir     string
 	nodes   []*fleettest.Node
-	verdict *atomic.Pointer[evidence.Result]
+	verdict *atomic.Pointer[judge.Result]
 	full    atomic.Pointer[func() bool] // reports whether a write fails; nil if none does
 }
 
 func newWaveOnDisk(t *testing.T) *waveOnDisk {
 	t.Helper()
-	w := &waveOnDisk{dir: t.TempDir(), verdict: verdictOf(evidence.Inconclusive, "")}
+	w := &waveOnDisk{dir: t.TempDir(), verdict: verdictOf(judge.Inconclusive, "")}
 	w.nodes = []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}
 	w.start(t)
 	t.Cleanup(func() {
@@ -78,7 +78,7 @@ func (w *waveOnDisk) fillAndFail(t *testing.T) {
 }
 
 func (w *waveOnDisk) breakWave() {
-	w.verdict.Store(&evidence.Result{Verdict: evidence.Worse, Reason: "route /p2 fails"})
+	w.verdict.Store(&judge.Result{Verdict: judge.Worse, Reason: "route /p2 fails"})
 }
 
 // checkRecorded waits until the store has recorded the end of the rollout, and checks that the next apply
@@ -183,7 +183,7 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 	}
 
 	w.full.Store(nil)
-	w.verdict.Store(&evidence.Result{})
+	w.verdict.Store(&judge.Result{})
 	w.start(t)
 	for _, n := range w.nodes {
 		connect(t, w.Control, registeredPeer(t, w.Control, n.Name), n)
@@ -209,9 +209,9 @@ func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 func TestRepeatedRollbackEndsOnlyTheRollout(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
-		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(judge.Inconclusive, ""))
 		mustApply(t, c, document(2))
-		result, _ := apply(t, c, document(3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true})
+		result, _ := applyConfig(t, c, document(3), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true})
 		checkOutcome(t, result, detached, 2, "")
 		id := store.NewRequestID()
 		for range 2 {

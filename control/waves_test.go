@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
-	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/store"
@@ -27,16 +27,16 @@ var inWaves = &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLL
 // judged returns options that force all comparisons to the given verdict. While the verdict is NotWorse, all
 // nodes are connected and the wave's nodes serve its revision, each comparison advances the clock by ten
 // seconds. Otherwise time is real, so no rollout limit expires.
-func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
+func judged(o Options, verdict *atomic.Pointer[judge.Result]) Options {
 	o.prepareWaves = func(c *Control, w *waves.Options) {
 		var skipped atomic.Int64
 		w.Interval = 5 * time.Millisecond
 		w.Now = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
 		w.Samples = func(context.Context, []string) map[string]*fleetv1.Sample { return nil }
-		w.NewComparison = func() func([]evidence.Sample) evidence.Result {
-			return func([]evidence.Sample) evidence.Result {
+		w.NewComparison = func() func([]judge.Sample) judge.Result {
+			return func([]judge.Sample) judge.Result {
 				result := *verdict.Load()
-				if result.Verdict == evidence.NotWorse && waveIsServed(c) && len(c.presence.DisconnectedNodes()) == 0 {
+				if result.Verdict == judge.NotWorse && waveIsServed(c) && len(c.presence.DisconnectedNodes()) == 0 {
 					skipped.Add(int64(10 * time.Second))
 				}
 				return result
@@ -55,14 +55,14 @@ func waveIsServed(c *Control) bool {
 	})
 }
 
-func verdictOf(v evidence.Verdict, reason string) *atomic.Pointer[evidence.Result] {
-	out := &atomic.Pointer[evidence.Result]{}
-	out.Store(&evidence.Result{Verdict: v, Reason: reason})
+func verdictOf(v judge.Verdict, reason string) *atomic.Pointer[judge.Result] {
+	out := &atomic.Pointer[judge.Result]{}
+	out.Store(&judge.Result{Verdict: v, Reason: reason})
 	return out
 }
 
 // fourNodes starts a control node with four nodes that serve revision 1.
-func fourNodes(t *testing.T, dir string, verdict *atomic.Pointer[evidence.Result]) (*Control, []*fleettest.Node) {
+func fourNodes(t *testing.T, dir string, verdict *atomic.Pointer[judge.Result]) (*Control, []*fleettest.Node) {
 	t.Helper()
 	c := start(t, judged(optionsFor(dir), verdict))
 	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}, {Name: "n4"}}
@@ -86,7 +86,7 @@ func withNew(nodes []*fleettest.Node, revision uint64) (with, others []*fleettes
 func begin(t *testing.T, c *Control, nodes []*fleettest.Node) (first *fleettest.Node, others []*fleettest.Node) {
 	t.Helper()
 	o := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}
-	result, _ := apply(t, c, document(1, 2), o)
+	result, _ := applyConfig(t, c, document(1, 2), o)
 	checkOutcome(t, result, detached, 1, "")
 	var with []*fleettest.Node
 	testenv.Eventually(t, "one node serves revision 2", func() bool { with, others = withNew(nodes, 2); return len(with) == 1 })
@@ -118,8 +118,8 @@ func eventsOf(c *Control, kind journal.Kind) (messages []string) {
 
 func TestWavesReachEveryNode(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
-		result, s := apply(t, c, document(1, 2), inWaves)
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(judge.NotWorse, ""))
+		result, s := applyConfig(t, c, document(1, 2), inWaves)
 		checkOutcome(t, result, appliedOutcome, 2, "")
 		checkRevision(t, c, 2, nodes...)
 		if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{
@@ -142,7 +142,7 @@ func TestWavesReachEveryNode(t *testing.T) {
 
 func TestNodesRollBackAWorseRevision(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		verdict := verdictOf(evidence.Inconclusive, "")
+		verdict := verdictOf(judge.Inconclusive, "")
 		c, nodes := fourNodes(t, t.TempDir(), verdict)
 		first, others := begin(t, c, nodes)
 		status := c.Status.Nodes()
@@ -153,13 +153,13 @@ func TestNodesRollBackAWorseRevision(t *testing.T) {
 			t.Errorf("the metrics during the rollout are %v", got)
 		}
 		for _, other := range []Document{document(3), document(1, 2), document(1)} {
-			result, _ := apply(t, c, other, nil)
+			result, _ := applyConfig(t, c, other, nil)
 			checkOutcome(t, result, refused, 1, "revision 2 is being rolled out in waves")
 		}
 		if _, still := withNew(nodes, 2); !slices.Equal(still, others) {
 			t.Errorf("%d nodes have the old revision", len(still))
 		}
-		verdict.Store(&evidence.Result{Verdict: evidence.Worse, Reason: "route /p2: 100% failed"})
+		verdict.Store(&judge.Result{Verdict: judge.Worse, Reason: "route /p2: 100% failed"})
 		awaitReturn(t, c, append(others, first)...)
 		if status := c.Waves.Status(); status.GetState() != "rolled_back" || status.GetReason() != "route /p2: 100% failed" {
 			t.Errorf("the rollout is %v", status)
@@ -173,7 +173,7 @@ func TestNodesRollBackAWorseRevision(t *testing.T) {
 			last.Method != "EndRollout" || last.What != what || last.Outcome != audit.Done {
 			t.Errorf("the audit trail ends with %+v", last)
 		}
-		verdict.Store(&evidence.Result{Verdict: evidence.NotWorse})
+		verdict.Store(&judge.Result{Verdict: judge.NotWorse})
 		mustApply(t, c, document(3))
 		checkRevision(t, c, 3, nodes...)
 	})
@@ -181,26 +181,26 @@ func TestNodesRollBackAWorseRevision(t *testing.T) {
 
 func TestApplyInWavesReportsWhyItEnded(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.Worse, "route /p2: 100% failed"))
-		result, _ := apply(t, c, document(1, 2), inWaves)
+		c, _ := fourNodes(t, t.TempDir(), verdictOf(judge.Worse, "route /p2: 100% failed"))
+		result, _ := applyConfig(t, c, document(1, 2), inWaves)
 		checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
 	})
 }
 
 func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
+		o := judged(optionsFor(t.TempDir()), verdictOf(judge.Inconclusive, ""))
 		prepare := o.prepareWaves
 		o.prepareWaves = func(c *Control, w *waves.Options) {
 			prepare(c, w)
 			w.Interval = time.Hour
-			w.NewComparison = func() func([]evidence.Sample) evidence.Result {
+			w.NewComparison = func() func([]judge.Sample) judge.Result {
 				looks := 0
-				return func([]evidence.Sample) evidence.Result {
+				return func([]judge.Sample) judge.Result {
 					if looks++; looks == 1 { // before a node has the revision
-						return evidence.Result{}
+						return judge.Result{}
 					}
-					return evidence.Result{Verdict: evidence.Worse, Reason: "route /p2: 100% failed"}
+					return judge.Result{Verdict: judge.Worse, Reason: "route /p2: 100% failed"}
 				}
 			}
 		}
@@ -208,14 +208,14 @@ func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
 		nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}}
 		join(t, c, nodes...)
 		mustApply(t, c, document(1))
-		result, _ := apply(t, c, document(1, 2), inWaves)
+		result, _ := applyConfig(t, c, document(1, 2), inWaves)
 		checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
 	})
 }
 
 func TestNodeThatCrashesEndsTheRollout(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(judge.Inconclusive, ""))
 		first, others := begin(t, c, nodes)
 		if err := first.Close(); err == nil {
 			t.Error("the connection did not break")
@@ -232,7 +232,7 @@ func TestNodeThatCrashesEndsTheRollout(t *testing.T) {
 
 func TestRollbackEndsARolloutInWaves(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
+		c, nodes := fourNodes(t, t.TempDir(), verdictOf(judge.Inconclusive, ""))
 		begin(t, c, nodes)
 		var s story
 		result, err := c.Rollouts.Rollback(t.Context(), "admin", 0, nil, s.emit)
@@ -250,7 +250,7 @@ func TestRollbackEndsARolloutInWaves(t *testing.T) {
 
 func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		dir, verdict := t.TempDir(), verdictOf(evidence.Inconclusive, "")
+		dir, verdict := t.TempDir(), verdictOf(judge.Inconclusive, "")
 		c, err := New(judged(optionsFor(dir), verdict))
 		if err != nil {
 			t.Fatal(err)
@@ -298,7 +298,7 @@ func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 
 func TestServerRolloutOfTheActiveOrTheNextConfiguration(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
+		c, _ := fourNodes(t, t.TempDir(), verdictOf(judge.NotWorse, ""))
 		section := func(strategy string) Document {
 			d := document(len(strategy), 9)
 			d.Data = []byte(strings.Replace(string(d.Data), "server:\n", fmt.Sprintf("server:\n  rollout: {strategy: %s}\n", strategy), 1))
@@ -308,7 +308,7 @@ func TestServerRolloutOfTheActiveOrTheNextConfiguration(t *testing.T) {
 			next  Document
 			waves int
 		}{{section("all"), 0}, {section("waves"), 2}, {document(7), 4}, {document(8), 4}} {
-			result, _ := apply(t, c, step.next, &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_CLUSTER})
+			result, _ := applyConfig(t, c, step.next, &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_CLUSTER})
 			checkOutcome(t, result, appliedOutcome, uint64(i+2), "")
 			if got := len(eventsOf(c, journal.RolloutWave)); got != step.waves {
 				t.Errorf("step %d: %d waves so far, want %d", i, got, step.waves)
@@ -321,18 +321,18 @@ func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var block atomic.Bool
 		blocked, resume := make(chan struct{}), make(chan struct{})
-		o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
+		o := judged(optionsFor(t.TempDir()), verdictOf(judge.Inconclusive, ""))
 		prepare := o.prepareWaves
 		o.prepareWaves = func(c *Control, w *waves.Options) {
 			prepare(c, w)
 			// A comparison holds the runner's lock, as a write without a quorum does.
-			w.NewComparison = func() func([]evidence.Sample) evidence.Result {
-				return func([]evidence.Sample) evidence.Result {
+			w.NewComparison = func() func([]judge.Sample) judge.Result {
+				return func([]judge.Sample) judge.Result {
 					if block.CompareAndSwap(true, false) {
 						close(blocked)
 						<-resume
 					}
-					return evidence.Result{}
+					return judge.Result{}
 				}
 			}
 		}
@@ -362,13 +362,13 @@ func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 // different one.
 func TestOnlyRolloutsInWavesExcludeOlderControls(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
+		c, _ := fourNodes(t, t.TempDir(), verdictOf(judge.NotWorse, ""))
 		older := uint32(7) // the last version without waves
 		mustApply(t, c, document(1, 3))
 		if err := c.store.Membership.CheckJoin("c2", older); err != nil {
 			t.Errorf("after an apply to all nodes at once: %v", err)
 		}
-		result, _ := apply(t, c, document(1, 2), inWaves)
+		result, _ := applyConfig(t, c, document(1, 2), inWaves)
 		checkOutcome(t, result, appliedOutcome, 3, "")
 		if err := c.store.Membership.CheckJoin("c2", older); !errors.Is(err, store.ErrTooOld) {
 			t.Errorf("after a rollout in waves: %v", err)

@@ -83,7 +83,7 @@ faults: ## move, replace and cut off control nodes for 1,000 seeds, checking for
 
 .PHONY: evidence
 evidence: ## simulate RUNS (2000) rollouts of each kind, measuring false alarms and detection time
-	EVIDENCE_RUNS=$(RUNS) go test -count=1 -v -timeout 1h -run TestSimulatedRollouts ./control/deploy/evidence
+	EVIDENCE_RUNS=$(RUNS) go test -count=1 -v -timeout 1h -run TestSimulatedRollouts ./control/judge
 
 .PHONY: domains
 domains: ## issue certificates for 2,000 names from hosts_url on three nodes in network namespaces; needs root

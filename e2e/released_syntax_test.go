@@ -19,7 +19,7 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/syntax"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 )
 
 // TestLeaderKnowsWhatReleasesCannotParse fails if a new key lacks Key.Since, or a new form of a value lacks a call
@@ -82,7 +82,7 @@ func requiredRelease(t *testing.T, text string) model.Release {
 	if err != nil {
 		t.Fatalf("%s: %v", text, err)
 	}
-	since, _ := deploy.NewestOptions(b)
+	since, _ := apply.NewestOptions(b)
 	return max(since, r.Guards.Syntax.Since)
 }
 

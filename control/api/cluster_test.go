@@ -29,7 +29,7 @@ func TestFollowerForwardsCallsToTheLeader(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
 		c1, c2, c3 := newCluster(t)
-		events, err := apply(t, c3.operators(t), document(part("", sample))...)
+		events, err := applyConfig(t, c3.operators(t), document(part("", sample))...)
 		if err != nil || len(events) == 0 || events[len(events)-1].GetResult().GetRevision() != 1 {
 			t.Fatalf("got %v, %v", events, err)
 		}
@@ -67,7 +67,7 @@ func TestManyWatchersOfAFollowerDoNotBlockOtherCalls(t *testing.T) {
 		if _, err := c2.operators(t).GetStatus(ctx, &operatorv1.GetStatusRequest{}); err != nil {
 			t.Error(err)
 		}
-		if _, err := apply(t, c2.operators(t), document(part("", sample))...); err != nil {
+		if _, err := applyConfig(t, c2.operators(t), document(part("", sample))...); err != nil {
 			t.Error(err)
 		}
 	})
@@ -145,7 +145,7 @@ func TestWithoutALeaderReadsWorkAndWritesFail(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
 		c1, c2, c3 := newCluster(t)
-		if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
+		if _, err := applyConfig(t, c1.operators(t), document(part("", sample))...); err != nil {
 			t.Fatal(err)
 		}
 		testenv.Eventually(t, "c3 has it", func() bool { return c3.control.Status.Nodes().GetRevision() == 1 })
@@ -155,7 +155,7 @@ func TestWithoutALeaderReadsWorkAndWritesFail(t *testing.T) {
 		if err != nil || status.GetRevision() != 1 {
 			t.Errorf("got %v, %v", status, err)
 		}
-		_, err = apply(t, c3.operators(t), document(part("", sample))...)
+		_, err = applyConfig(t, c3.operators(t), document(part("", sample))...)
 		checkCode(t, err, codes.FailedPrecondition, "no leader: too few control nodes")
 	})
 }
@@ -226,7 +226,7 @@ func TestSingleRemainingControlServesItsNodes(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
 		c1, c2, c3 := newCluster(t)
-		if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
+		if _, err := applyConfig(t, c1.operators(t), document(part("", sample))...); err != nil {
 			t.Fatal(err)
 		}
 		testenv.Eventually(t, "c3 has it", func() bool { return c3.control.Status.Nodes().GetRevision() == 1 })
@@ -250,7 +250,7 @@ func TestControlsThatHaveAllMovedFindEachOther(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
 		c1, c2, c3 := newCluster(t)
-		if _, err := apply(t, c1.operators(t), document(part("", sample))...); err != nil {
+		if _, err := applyConfig(t, c1.operators(t), document(part("", sample))...); err != nil {
 			t.Fatal(err)
 		}
 		for _, m := range []*member{c3, c2, c1} {
@@ -290,7 +290,7 @@ func TestControlsThatHaveAllMovedFindEachOther(t *testing.T) {
 				return !slices.ContainsFunc(moved[:], func(m *member) bool { return m.address == c.GetAddress() }) || !c.GetReachable()
 			})
 		})
-		if _, err := apply(t, moved[1].operators(t), document(part("", sample))...); err != nil {
+		if _, err := applyConfig(t, moved[1].operators(t), document(part("", sample))...); err != nil {
 			t.Error(err)
 		}
 	})

@@ -11,9 +11,9 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/control/access"
+	"github.com/pyserve/pyserve/control/apply"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs/acme"
-	"github.com/pyserve/pyserve/control/deploy"
-	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -68,8 +68,8 @@ var statusCodes = []struct {
 	{teams.ErrNotFound, codes.NotFound},
 	{teams.ErrRefused, codes.FailedPrecondition},
 	{teams.ErrOutsideGrant, codes.PermissionDenied},
-	{deploy.ErrNoRevision, codes.NotFound},
-	{deploy.ErrUnknownRoute, codes.NotFound},
+	{apply.ErrNoRevision, codes.NotFound},
+	{apply.ErrUnknownRoute, codes.NotFound},
 	{nodes.ErrInvalidQuery, codes.InvalidArgument},
 	{waves.ErrNoRollout, codes.FailedPrecondition},
 	{nodes.ErrNoServingNode, codes.FailedPrecondition},
@@ -87,9 +87,9 @@ var statusCodes = []struct {
 	{catalog.ErrNoMember, codes.NotFound},
 	{catalog.ErrSuperseded, codes.FailedPrecondition},
 	{catalog.ErrNotReplaced, codes.FailedPrecondition},
-	{deploy.ErrLastBackend, codes.FailedPrecondition},
-	{deploy.ErrNotInConfiguration, codes.NotFound},
-	{deploy.ErrInService, codes.NotFound},
+	{apply.ErrLastBackend, codes.FailedPrecondition},
+	{apply.ErrNotInConfiguration, codes.NotFound},
+	{apply.ErrInService, codes.NotFound},
 	{nodes.ErrFailureNotFound, codes.NotFound},
 	{nodes.ErrCommandFailed, codes.FailedPrecondition},
 	{replication.ErrNotLeader, codes.Unavailable},

@@ -122,7 +122,7 @@ func TestStalledCallerDoesNotBlockOtherApplies(t *testing.T) {
 			t.Fatal(err)
 		}
 		testenv.Eventually(t, "the apply without a reader is stored", func() bool { return s.control.Status.Nodes().GetRevision() == 1 })
-		events, err := apply(t, operatorv1.NewOperatorClient(s.operator(t)), document(part("", sample))...)
+		events, err := applyConfig(t, operatorv1.NewOperatorClient(s.operator(t)), document(part("", sample))...)
 		if err != nil || events[len(events)-1].GetResult().GetRevision() != 2 {
 			t.Fatalf("another one: %v", err)
 		}

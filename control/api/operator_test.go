@@ -40,7 +40,7 @@ func document(parts ...*operatorv1.FilePart) []*operatorv1.ApplyRequest {
 }
 
 // apply sends requests and returns the events.
-func apply(t *testing.T, c operatorv1.OperatorClient, requests ...*operatorv1.ApplyRequest) ([]*operatorv1.ApplyEvent, error) {
+func applyConfig(t *testing.T, c operatorv1.OperatorClient, requests ...*operatorv1.ApplyRequest) ([]*operatorv1.ApplyEvent, error) {
 	t.Helper()
 	stream, err := c.Apply(deadline(t))
 	if err != nil {
@@ -71,14 +71,14 @@ func TestApplyEndsWithItsResult(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		s := newSite(t)
 		c := operatorv1.NewOperatorClient(s.operator(t))
-		events, err := apply(t, c, document(part("", sample[:10]), part("", sample[10:]))...)
+		events, err := applyConfig(t, c, document(part("", sample[:10]), part("", sample[10:]))...)
 		if err != nil || len(events) == 0 {
 			t.Fatalf("got %v, %v", events, err)
 		}
 		if r := events[len(events)-1].GetResult(); r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED || r.GetRevision() != 1 {
 			t.Errorf("the last event is %v", events[len(events)-1])
 		}
-		events, err = apply(t, c, document(part("", "server: ["))...)
+		events, err = applyConfig(t, c, document(part("", "server: ["))...)
 		if err != nil || events[0].GetProblem().GetLine() == 0 ||
 			events[len(events)-1].GetResult().GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
 			t.Errorf("of a bad document: %v, %v", events, err)
@@ -110,7 +110,7 @@ func TestApplyRefusesMalformedCalls(t *testing.T) {
 		"nothing at all":       {nil, codes.Unknown, "EOF"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			events, err := apply(t, c, tt.requests...)
+			events, err := applyConfig(t, c, tt.requests...)
 			if len(events) > 0 {
 				t.Errorf("got %v", events)
 			}
@@ -159,7 +159,7 @@ func TestGetConfigReturnsTheFileByteForByte(t *testing.T) {
 			parts = append(parts, part("", rest[:n]))
 			rest = rest[n:]
 		}
-		if _, err := apply(t, c, document(parts...)...); err != nil {
+		if _, err := applyConfig(t, c, document(parts...)...); err != nil {
 			t.Fatal(err)
 		}
 		if data, revision, messages := read(); string(data) != long || revision != 1 || messages != 3 {
@@ -184,7 +184,7 @@ func TestListsOfManyRoutes(t *testing.T) {
 			parts = append(parts, part("", rest[:n]))
 			rest = rest[n:]
 		}
-		if _, err := apply(t, c, document(parts...)...); err != nil {
+		if _, err := applyConfig(t, c, document(parts...)...); err != nil {
 			t.Fatal(err)
 		}
 		routes, err := c.ListRoutes(deadline(t), &operatorv1.ListRoutesRequest{})
@@ -260,7 +260,7 @@ func TestWatchStatusSendsChangesAndEndsWithControl(t *testing.T) {
 		if m, err := stream.Recv(); err != nil || m.GetRevision() != 0 {
 			t.Fatalf("got %v, %v", m, err)
 		}
-		if _, err := apply(t, c, document(part("", sample))...); err != nil {
+		if _, err := applyConfig(t, c, document(part("", sample))...); err != nil {
 			t.Fatal(err)
 		}
 		if m, err := stream.Recv(); err != nil || m.GetRevision() != 1 {
@@ -390,7 +390,7 @@ func TestHistoryAndRollbackOverTheWire(t *testing.T) {
 			t.Errorf("before the first apply: %q", got)
 		}
 		for _, path := range []string{"/one", "/two"} {
-			if _, err := apply(t, c, document(part("", strings.Replace(sample, "/api", path, 1)))...); err != nil {
+			if _, err := applyConfig(t, c, document(part("", strings.Replace(sample, "/api", path, 1)))...); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -433,7 +433,7 @@ func TestConfigOfAnEarlierRevision(t *testing.T) {
 		s := newSite(t)
 		c := operatorv1.NewOperatorClient(s.operator(t))
 		for _, path := range []string{"/one", "/two"} {
-			if _, err := apply(t, c, document(part("", strings.Replace(sample, "/api", path, 1)))...); err != nil {
+			if _, err := applyConfig(t, c, document(part("", strings.Replace(sample, "/api", path, 1)))...); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -24,7 +24,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -431,8 +431,8 @@ func TestTeamSeesOnlyItsOwnTraffic(t *testing.T) {
 			}
 		}
 		_, err := o.GetRoutePolicies(ctx, &operatorv1.GetRoutePoliciesRequest{Route: "/admin"})
-		if !errors.Is(err, deploy.ErrUnknownRoute) {
-			t.Errorf("policies of another owner's route: got %v, want %v", err, deploy.ErrUnknownRoute)
+		if !errors.Is(err, apply.ErrUnknownRoute) {
+			t.Errorf("policies of another owner's route: got %v, want %v", err, apply.ErrUnknownRoute)
 		}
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config/endpointlist"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/problems"
 	"github.com/pyserve/pyserve/control/teams"
@@ -235,7 +235,7 @@ func (o *operator) GetRoutePolicies(
 	ctx context.Context, request *operatorv1.GetRoutePoliciesRequest,
 ) (*operatorv1.GetRoutePoliciesResponse, error) {
 	if team := teamOf(ctx); team != "" && !teams.Owns(team, request.GetRoute()) {
-		return nil, fmt.Errorf("route %.200q %w of team %s", request.GetRoute(), deploy.ErrUnknownRoute, team)
+		return nil, fmt.Errorf("route %.200q %w of team %s", request.GetRoute(), apply.ErrUnknownRoute, team)
 	}
 	policies, err := o.control.Revisions.Policies(request.GetRoute())
 	return &operatorv1.GetRoutePoliciesResponse{Policies: policies}, err

@@ -156,7 +156,7 @@ func TestOnlyATeamsEditorsMayCloseItsRoutes(t *testing.T) {
 		request := &operatorv1.BeginMaintenanceRequest{Route: "web", Lasts: durationpb.New(time.Hour)}
 		shop := operatorv1.NewOperatorClient(s.member(t, "shop", identity.RoleEditor))
 		const text = "server: {reverse_proxy: [{name: web, hosts: [shop.test], host: a}]}"
-		if _, err := apply(t, shop, document(part("", text))...); err != nil {
+		if _, err := applyConfig(t, shop, document(part("", text))...); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := shop.BeginMaintenance(deadline(t), request); err != nil {

@@ -14,8 +14,8 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
-	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -28,7 +28,7 @@ type Options struct {
 	Store     *store.Store
 	Fleet     *fleet.Fleet
 	Presence  *nodes.Presence
-	Revisions *deploy.Revisions
+	Revisions *apply.Revisions
 	Journal   *journal.Journal
 	// Members returns the gossip members. It is nil if gossip is disabled.
 	Members func() []replication.Member

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/control/deploy"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
@@ -28,11 +28,11 @@ type Backends struct {
 	logger    *slog.Logger
 	store     *store.Store
 	fleet     *fleet.Fleet
-	revisions *deploy.Revisions
+	revisions *apply.Revisions
 }
 
 // NewBackends returns a Backends.
-func NewBackends(s *store.Store, f *fleet.Fleet, r *deploy.Revisions, peers replication.Peers, logger *slog.Logger) *Backends {
+func NewBackends(s *store.Store, f *fleet.Fleet, r *apply.Revisions, peers replication.Peers, logger *slog.Logger) *Backends {
 	return &Backends{store: s, fleet: f, revisions: r, peers: peers, logger: logger}
 }
 
@@ -70,7 +70,7 @@ func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
 // appendUnconfigured appends a row without a route for each drained backend missing from rows. Such a backend
 // stays drained if a later config adds it back.
 func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*operatorv1.BackendSummary {
-	entries := s.store.Entries(deploy.DrainedPrefix)
+	entries := s.store.Entries(apply.DrainedPrefix)
 	if len(entries) == 0 {
 		return rows
 	}

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/control/deploy"
-	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/apply"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -30,13 +30,13 @@ const (
 // Queries asks nodes to explain request routing and backend health using their live generation.
 type Queries struct {
 	fleet     *fleet.Fleet
-	revisions *deploy.Revisions
+	revisions *apply.Revisions
 	commands  nodes.Commands
 	waves     *waves.Tracker
 }
 
 // NewQueries returns a Queries.
-func NewQueries(f *fleet.Fleet, c nodes.Commands, r *deploy.Revisions, w *waves.Tracker) *Queries {
+func NewQueries(f *fleet.Fleet, c nodes.Commands, r *apply.Revisions, w *waves.Tracker) *Queries {
 	return &Queries{fleet: f, commands: c, revisions: r, waves: w}
 }
 

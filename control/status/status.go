@@ -14,8 +14,8 @@ import (
 
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/control/deploy"
-	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/apply"
+	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -37,7 +37,7 @@ type Options struct {
 	Announcer  *replication.Announcer
 	Peers      replication.Peers // nil if there can be no other control nodes
 	Presence   *nodes.Presence
-	Revisions  *deploy.Revisions
+	Revisions  *apply.Revisions
 	Waves      *waves.Runner
 	// Members and Controls return the nodes and the other control nodes known to gossip, or nil if gossip is
 	// not running.

@@ -2,7 +2,7 @@
 // a team's resources against it, and [State.Join] merges all owners' resources into one revision, so nodes
 // are unaware of teams. [Split] recovers the owners' configs from a stored revision.
 //
-// Except for [Registry], which stores the grants, the package is pure. Package deploy rolls the revisions
+// Except for [Registry], which stores the grants, the package is pure. Package apply rolls the revisions
 // out, and package api authorizes a team's calls.
 package teams
 

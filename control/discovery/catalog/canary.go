@@ -8,7 +8,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
-	"github.com/pyserve/pyserve/control/deploy/evidence"
+	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/replication"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -114,11 +114,11 @@ func (d *deployment) watchCanary(ctx context.Context, percent uint32) (reason st
 	return reason, context.Cause(ctx)
 }
 
-func (d *deployment) reportEvidence(pair *evidence.Pair) {
+func (d *deployment) reportEvidence(pair *judge.Pair) {
 	added, old := pair.Counts()
 	counts := fmt.Sprintf("the new members served %d requests (%d failed), the old members %d (%d failed)",
 		added.Requests, added.Errors, old.Requests, old.Errors)
-	if pair.Judge(1, evidence.Excess{}).Verdict == evidence.Inconclusive {
+	if pair.Judge(1, judge.Excess{}).Verdict == judge.Inconclusive {
 		d.warnings = append(d.warnings, "too little traffic to judge: "+counts)
 	} else {
 		d.progress("no regression: " + counts)
@@ -143,19 +143,19 @@ func (d *deployment) servesHTTP() bool {
 // the busiest endpoints.
 func (c *Catalog) sampleTraffic(ctx context.Context, node string, q *fleetv1.EndpointQuery) (*fleetv1.EndpointTraffic, error) {
 	result, err := c.Fleet.SendCommand(ctx, node, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: 1000}})
-	var queried, others evidence.Counts
+	var queried, others judge.Counts
 	for _, b := range result.GetSample().GetBackends() {
 		for _, e := range b.GetEndpoints() {
 			switch {
 			case b.GetAddress() != q.GetKey():
 			case change{addresses: q.GetAddresses()}.has(e.GetAddress()):
-				queried.Add(evidence.CountsOf(e.GetCounts()))
+				queried.Add(judge.CountsOf(e.GetCounts()))
 			default:
-				others.Add(evidence.CountsOf(e.GetCounts()))
+				others.Add(judge.CountsOf(e.GetCounts()))
 			}
 		}
 	}
-	message := func(c evidence.Counts) *fleetv1.Counts {
+	message := func(c judge.Counts) *fleetv1.Counts {
 		return &fleetv1.Counts{Requests: c.Requests, Errors: c.Errors, Refused: c.ClientErrors, Buckets: c.Durations}
 	}
 	return &fleetv1.EndpointTraffic{Queried: message(queried), Others: message(others)}, err
@@ -165,7 +165,7 @@ func (c *Catalog) sampleTraffic(ctx context.Context, node string, q *fleetv1.End
 type canaryWatch struct {
 	length       time.Duration
 	judgeLatency bool
-	pair         *evidence.Pair
+	pair         *judge.Pair
 	last         map[string]*fleetv1.EndpointTraffic // by node
 	unready      bool                                // some node cannot use the new members
 	since        time.Duration                       // when unready was set
@@ -174,7 +174,7 @@ type canaryWatch struct {
 
 func newCanaryWatch(length time.Duration, judgeLatency bool) *canaryWatch {
 	return &canaryWatch{
-		length: length, judgeLatency: judgeLatency, pair: evidence.NewPair(), last: map[string]*fleetv1.EndpointTraffic{},
+		length: length, judgeLatency: judgeLatency, pair: judge.NewPair(), last: map[string]*fleetv1.EndpointTraffic{},
 	}
 }
 
@@ -184,22 +184,22 @@ func (w *canaryWatch) begin(results map[string]queryResult, usePast bool) {
 	w.count(results)
 	if usePast {
 		for _, t := range w.last {
-			w.pair.Observe(evidence.Counts{}, evidence.CountsOf(t.GetOthers()))
+			w.pair.Observe(judge.Counts{}, judge.CountsOf(t.GetOthers()))
 		}
 	}
 }
 
 // count adds the attempts since each node's previous report, and returns the new members' requests in flight.
 func (w *canaryWatch) count(results map[string]queryResult) (open uint64) {
-	var added, old evidence.Counts
+	var added, old judge.Counts
 	var oldOpen uint64
 	for node, r := range results {
 		if r.err != nil {
 			continue
 		}
 		if was := w.last[node]; was != nil {
-			added.Add(evidence.CountsOf(r.traffic.GetQueried()).Since(evidence.CountsOf(was.GetQueried())))
-			old.Add(evidence.CountsOf(r.traffic.GetOthers()).Since(evidence.CountsOf(was.GetOthers())))
+			added.Add(judge.CountsOf(r.traffic.GetQueried()).Since(judge.CountsOf(was.GetQueried())))
+			old.Add(judge.CountsOf(r.traffic.GetOthers()).Since(judge.CountsOf(was.GetOthers())))
 		}
 		w.last[node] = r.traffic
 		open, oldOpen = open+r.progress.GetOpen(), oldOpen+r.traffic.GetOthersOpen()
@@ -217,13 +217,13 @@ func (w *canaryWatch) observe(elapsed time.Duration, results map[string]queryRes
 		w.since = elapsed
 	}
 	w.unready = unready != ""
-	var ignored evidence.Excess
+	var ignored judge.Excess
 	if !w.judgeLatency || elapsed < min(w.length/2, maxWarmUp) {
-		ignored[evidence.Slow] = evidence.Ignored
+		ignored[judge.Slow] = judge.Ignored
 	}
 	added, old := w.pair.Counts()
 	switch r := w.pair.Judge(1, ignored); {
-	case r.Verdict == evidence.Worse:
+	case r.Verdict == judge.Worse:
 		return true, r.Reason + " on the old members"
 	case elapsed-w.since >= unreadyLimit:
 		return true, "the new members did not stay healthy (" + unready + ")"

@@ -2,7 +2,7 @@
 //
 // Each node has one session, with one sender goroutine and at most one outstanding offer. There is no queue:
 // a slow or reconnecting node is offered only the newest bundle. The package stores nothing on disk and does
-// not choose what nodes serve; control/deploy does, through [Fleet.Propose] and [Fleet.SetTarget].
+// not choose what nodes serve; control/apply does, through [Fleet.Propose] and [Fleet.SetTarget].
 //
 // Call [New], then [Fleet.SetTarget] with the active revision, then [Fleet.Serve] for each stream. To deploy
 // a bundle, call Propose, watch its progress, and call SetTarget or [Fleet.Withdraw]. Call [Fleet.Close] when

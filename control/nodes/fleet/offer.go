@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/apply/rollout"
 	"github.com/pyserve/pyserve/control/journal"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"maps"
 
-	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/apply/rollout"
 	"github.com/pyserve/pyserve/control/journal"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )

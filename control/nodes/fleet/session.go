@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/pyserve/pyserve/control/deploy/rollout"
+	"github.com/pyserve/pyserve/control/apply/rollout"
 	"github.com/pyserve/pyserve/control/journal"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )

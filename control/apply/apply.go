@@ -1,0 +1,56 @@
+// Package apply turns a config into the revision that nodes serve. It implements apply, rollback, the
+// revision history and epochs, and the overrides that persist across revisions: backend drains and route
+// maintenance.
+//
+// [Rollouts] drives the two-phase state machine in control/apply/rollout. It then either activates the
+// revision immediately or hands it to control/apply/waves. Both paths end in [Activator]. Under the
+// safe strategy, it first refuses predicted harm, and [Watches] then rolls the revision back if it performs worse.
+package apply
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/apply/safe"
+	"github.com/pyserve/pyserve/control/identity"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/sites"
+	"github.com/pyserve/pyserve/control/store"
+)
+
+// Options are shared by all types in the package.
+type Options struct {
+	// Name identifies this control node as the author of automatic rollbacks.
+	Name       string
+	Ledger     *safe.Ledger
+	Store      *store.Store
+	Fleet      *fleet.Fleet
+	CA         *identity.CA
+	Leadership *replication.Leadership
+	Lock       *replication.Lock
+	Presence   *nodes.Presence
+	Journal    *journal.Journal
+	Sites      *sites.Manager
+	Logger     *slog.Logger
+	Now        func() time.Time
+	// Managed makes this control node supersede every other control node's epoch.
+	Managed bool
+	// PrepareEndpoints delivers the endpoint lists that a revision needs. Only Rollouts uses it.
+	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string, refusal string, err error)
+
+	ClusterName *ClusterName
+	TeamChecker *TeamChecker
+}
+
+// Document is a config file with the files that it references.
+type Document struct {
+	Data  []byte
+	Files map[string][]byte
+	// Team is the config's owner, or empty for the cluster's config.
+	Team string
+}
