@@ -38,7 +38,7 @@ var importRules = []struct {
 // do not depend on the YAML parser. Test support is exempt.
 const (
 	modelPackages = "config/model config/bundle config/credentials config/datafile config/endpointlist config/ipset " +
-		"config/site config/visible"
+		"config/opens config/site config/visible"
 	modelUsers = "node config/diff " + modelPackages
 )
 

@@ -12,6 +12,7 @@ import (
 	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/acme"
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/discovery"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -125,8 +126,9 @@ func (c *Control) assembleCatalog(tracker *waves.Tracker) {
 		Store: c.store, Fleet: c.fleet, Presence: c.presence, CA: c.ca, Journal: c.Journal, Logger: o.Logger, Now: o.Now,
 		Sources:   discovery.Sources{Consul: o.Consul, Kubernetes: o.Kubernetes},
 		Active:    func() (*model.Resources, error) { return c.Revisions.Resources(c.store.Active()) },
-		Candidate: tracker.StagedBundle, Purge: c.Purges.Purge,
+		Candidate: tracker.StagedBundle,
 	})
+	c.Deploys = &deploy.Deploys{Catalog: c.Catalog, Purge: c.Purges.Purge}
 }
 
 func (c *Control) newSites(tracker *waves.Tracker) *sites.Manager {

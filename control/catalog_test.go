@@ -197,7 +197,7 @@ func TestMembersDoNotExpireDuringAReplacement(t *testing.T) {
 			m := &operatorv1.ReplaceMembersRequest{
 				Service: "api", Addresses: []string{"kept:1", "new:1"}, Wait: durationpb.New(5 * time.Hour),
 			}
-			if _, err := c.Catalog.Replace(ctx, m, "admin"); !errors.Is(err, context.Canceled) {
+			if _, err := c.Deploys.Replace(ctx, m, "admin"); !errors.Is(err, context.Canceled) {
 				t.Errorf("got %v, want %v", err, context.Canceled)
 			}
 		})
@@ -214,7 +214,7 @@ func TestBackupsContainServices(t *testing.T) {
 		old := start(t, optionsFor(t.TempDir()))
 		for _, address := range []string{"10.0.0.9:80", "10.0.0.1:80"} {
 			m := &operatorv1.ReplaceMembersRequest{Service: "team/api", Addresses: []string{address}}
-			if _, err := old.Catalog.Replace(t.Context(), m, "admin"); err != nil {
+			if _, err := old.Deploys.Replace(t.Context(), m, "admin"); err != nil {
 				t.Fatal(err)
 			}
 			<-time.After(time.Millisecond) // a restore orders the deploys by time
@@ -231,10 +231,10 @@ func TestBackupsContainServices(t *testing.T) {
 		if got, want := membersOf(t, replacement), "team/api=10.0.0.1:80 team/api=10.0.0.2:80"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
-		if got := replacement.Catalog.Deploys("team/api"); len(got) != 2 {
+		if got := replacement.Deploys.History("team/api"); len(got) != 2 {
 			t.Errorf("got the deploys %v, want 2", got)
 		}
-		if got, err := replacement.Catalog.Previous("team/api", time.Time{}); fmt.Sprint(got) != "[10.0.0.9:80]" {
+		if got, err := replacement.Deploys.Previous("team/api", time.Time{}); fmt.Sprint(got) != "[10.0.0.9:80]" {
 			t.Errorf("got the previous members %v and the error %v, want 10.0.0.9:80", got, err)
 		}
 	})

@@ -34,6 +34,7 @@ import (
 	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/discovery"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/identity"
@@ -154,6 +155,7 @@ type Control struct {
 	Purges       *apply.Purges
 	Issued       *nodes.Delivery  // sends ACME certificates, challenges, drains and maintenance to nodes
 	Catalog      *catalog.Catalog // services and discovered endpoints
+	Deploys      *deploy.Deploys
 	Certificates *certs.Inventory // lists the served certificates
 	Issuer       *certs.Issuer    // obtains and renews ACME certificates
 	Queries      *status.Queries  // explain, counters
@@ -270,6 +272,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.loops.Go(func() { c.Issuer.Run(loops) })
 	if o.Managed == nil {
 		c.loops.Go(func() { c.Catalog.Run(loops) })
+		c.loops.Go(func() { c.Deploys.Run(loops) })
 	}
 	defer func() {
 		if err != nil {

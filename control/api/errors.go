@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs/acme"
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -85,8 +86,8 @@ var statusCodes = []struct {
 	{nodes.ErrDrainRefused, codes.FailedPrecondition},
 	{catalog.ErrLimit, codes.FailedPrecondition},
 	{catalog.ErrNoMember, codes.NotFound},
-	{catalog.ErrSuperseded, codes.FailedPrecondition},
-	{catalog.ErrNotReplaced, codes.FailedPrecondition},
+	{deploy.ErrSuperseded, codes.FailedPrecondition},
+	{deploy.ErrNotReplaced, codes.FailedPrecondition},
 	{apply.ErrLastBackend, codes.FailedPrecondition},
 	{apply.ErrNotInConfiguration, codes.NotFound},
 	{apply.ErrInService, codes.NotFound},

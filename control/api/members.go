@@ -52,7 +52,7 @@ func (o *operator) ReplaceMembers(
 	if err := o.confineService(ctx, &m.Service, m.GetAddresses(), true); err != nil {
 		return nil, err
 	}
-	return o.control.Catalog.Replace(ctx, m, caller(ctx).Name)
+	return o.control.Deploys.Replace(ctx, m, caller(ctx).Name)
 }
 
 // Deploy switches a service to new members, unless they are worse than the old ones.
@@ -67,14 +67,14 @@ func (o *operator) Deploy(m *operatorv1.DeployRequest, stream grpc.ServerStreami
 		if err != nil {
 			return err
 		}
-		if m.Addresses, err = o.control.Catalog.Previous(m.GetService(), since); err != nil {
+		if m.Addresses, err = o.control.Deploys.Previous(m.GetService(), since); err != nil {
 			return err
 		}
 	}
 	if err := o.confineService(ctx, &m.Service, m.GetAddresses(), true); err != nil {
 		return err
 	}
-	result, err := o.control.Catalog.Deploy(ctx, m, caller(ctx).Name, func(line string) {
+	result, err := o.control.Deploys.Deploy(ctx, m, caller(ctx).Name, func(line string) {
 		_ = stream.Send(&operatorv1.DeployEvent{Progress: line}) // a failure cancels ctx
 	})
 	if err != nil {
@@ -96,7 +96,7 @@ func (o *operator) ListDeploys(
 	if m.GetService() == "" {
 		service = ""
 	}
-	rows := keep(o.control.Catalog.Deploys(service), func(row *operatorv1.DeploySummary) (own bool) {
+	rows := keep(o.control.Deploys.History(service), func(row *operatorv1.DeploySummary) (own bool) {
 		row.Service, own = strings.CutPrefix(row.GetService(), teams.Qualify(teamOf(ctx), ""))
 		return own && !row.GetStarted().AsTime().Before(since)
 	})

@@ -1,12 +1,11 @@
 // Package catalog maintains a cluster's endpoint lists. The leader collects and stores them; the sources are
 // Consul, Kubernetes, the nodes' Docker reports and `pyservectl service`. Every control node signs the stored
-// lists and passes them to its nodes. The leader also runs deploys, which replace a service's members.
+// lists and passes them to its nodes. Package deploy replaces a service's members.
 //
 // Call [New], start [Catalog.Run] in a goroutine, and call [Catalog.FollowStore] after each store change.
 package catalog
 
 import (
-	"context"
 	"log/slog"
 	"maps"
 	"sync"
@@ -21,7 +20,6 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
-	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -36,11 +34,9 @@ type Options struct {
 	Active func() (*model.Resources, error)
 	// Candidate returns the bundle of the running wave rollout, or nil.
 	Candidate func() *bundle.Bundle
-	// Purge removes cached responses from every node.
-	Purge   func(ctx context.Context, m *operatorv1.PurgeRequest, routePrefix, author string) (*operatorv1.PurgeResponse, error)
-	Journal *journal.Journal
-	Logger  *slog.Logger
-	Now     func() time.Time
+	Journal   *journal.Journal
+	Logger    *slog.Logger
+	Now       func() time.Time
 }
 
 // Catalog manages the endpoint lists. It is safe for concurrent use.

@@ -145,7 +145,7 @@ func (c *Catalog) Notes() (notes []string) {
 
 // describeChange summarizes the differences between two member lists, or returns "".
 func describeChange(before, after []*storev1.Member) string {
-	delta := (&endpointlist.List{Endpoints: endpointsOf(after)}).Message(&endpointlist.List{Endpoints: endpointsOf(before)})
+	delta := (&endpointlist.List{Endpoints: EndpointsOf(after)}).Message(&endpointlist.List{Endpoints: EndpointsOf(before)})
 	byVerb := map[string][]string{"removed": delta.GetRemoved()}
 	for _, e := range delta.GetEndpoints() {
 		verb := "added"
@@ -157,14 +157,14 @@ func describeChange(before, after []*storev1.Member) string {
 	var parts []string
 	for _, verb := range []string{"added", "pending", "terminating", "missing", "removed"} {
 		if addresses := byVerb[verb]; len(addresses) > 0 {
-			parts = append(parts, verb+" "+abbreviate(addresses))
+			parts = append(parts, verb+" "+Abbreviate(addresses))
 		}
 	}
 	return strings.Join(parts, "; ")
 }
 
-// abbreviate joins the first few items with commas and appends the number of omitted items, if any.
-func abbreviate(items []string) string {
+// Abbreviate joins the first few items with commas and appends the number of omitted items, if any.
+func Abbreviate(items []string) string {
 	const shown = 5
 	if len(items) <= shown {
 		return strings.Join(items, ", ")
@@ -176,4 +176,4 @@ func stateName(state model.EndpointState) string {
 	return [...]string{"active", "pending", "terminating", "missing", "canary", "unknown"}[min(state, model.EndpointCanary+1)]
 }
 
-func isContainer(m *storev1.Member) bool { return m.GetNode() != "" }
+func IsContainer(m *storev1.Member) bool { return m.GetNode() != "" }

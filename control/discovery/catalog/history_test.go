@@ -20,7 +20,7 @@ func incompressible(from, n int) (addresses []string) {
 func TestHistoryIsBounded(t *testing.T) {
 	for members, want := range map[int]int{1: maxDeploys, 100: 5, 1000: 1} {
 		deploys := slices.Repeat([]*storev1.Deploy{{Members: incompressible(0, members)}}, 100)
-		if got := len(trimHistory(deploys)); got != want {
+		if got := len(TrimHistory(deploys)); got != want {
 			t.Errorf("%d members: %d deploys are kept, want %d", members, got, want)
 		}
 	}

@@ -72,7 +72,6 @@ type leader struct {
 	// notBefore holds the earliest time at which each endpoint list may next be written to the store, by key.
 	notBefore map[string]time.Time
 	term      term
-	finishing sync.WaitGroup // finishes interrupted deploys
 }
 
 // write is a pending change to one member list.
@@ -89,7 +88,6 @@ func (c *Catalog) lead(ctx context.Context, tick <-chan time.Time) {
 		Catalog: c, watcher: discovery.NewWatcher(c.Sources, c.Logger), stored: map[string]uint64{},
 		notBefore: map[string]time.Time{}, term: newTerm(c.Now(), c.records.current()),
 	}
-	defer l.finishing.Wait()
 	defer l.watcher.Stop()
 	nodesChanged, stop := c.Fleet.Watch()
 	defer stop()
@@ -123,7 +121,6 @@ func (c *Catalog) lead(ctx context.Context, tick <-chan time.Time) {
 // pass stores the endpoint lists that have changed. It reports whether any write was deferred by the rate limit.
 func (l *leader) pass(ctx context.Context) (deferred bool) {
 	used, s := l.inUse(), l.records.current()
-	l.finishDeploys(ctx, s)
 	l.watcher.Set(used, func(key string) discovery.List { return s.byKey[key].watchState() })
 	lists := l.watcher.Lists()
 	maps.DeleteFunc(l.stored, func(key string, _ uint64) bool { return lists[key].Version == 0 })
@@ -144,7 +141,7 @@ func (l *leader) pass(ctx context.Context) (deferred bool) {
 	now := time.Now()
 	maps.DeleteFunc(l.notBefore, func(_ string, at time.Time) bool { return !at.After(now) })
 	due := slices.DeleteFunc(slices.Clone(writes), func(w *write) bool { return !l.notBefore[w.key].IsZero() })
-	forEach(due, concurrentWrites, func(w *write) { w.size, w.err = l.records.update(ctx, w.key, w.edit) })
+	ForEach(due, concurrentWrites, func(w *write) { w.size, w.err = l.records.update(ctx, w.key, w.edit) })
 	for _, w := range due {
 		if w.err != nil {
 			l.notBefore[w.key] = now.Add(time.Second)
@@ -161,8 +158,8 @@ func (l *leader) pass(ctx context.Context) (deferred bool) {
 	return len(due) < len(writes)
 }
 
-// forEach calls do for each item, up to limit at a time, and waits for all calls to return.
-func forEach[T any](items []T, limit int, do func(T)) {
+// ForEach calls do for each item, up to limit at a time, and waits for all calls to return.
+func ForEach[T any](items []T, limit int, do func(T)) {
 	var group sync.WaitGroup
 	slots := make(chan struct{}, limit)
 	for _, item := range items {

@@ -124,13 +124,13 @@ func (c *Catalog) deliverFirst(ctx context.Context, added backends, lists map[st
 			writes = append(writes, &write{key: key, edit: replaceWith(list)})
 		}
 	}
-	forEach(writes, concurrentWrites, func(w *write) { _, w.err = c.records.update(unaudited(), w.key, w.edit) })
+	ForEach(writes, concurrentWrites, func(w *write) { _, w.err = c.records.update(unaudited(), w.key, w.edit) })
 	for _, w := range writes {
 		if w.err != nil {
 			return fmt.Errorf("store endpoints of %s: %w", w.key, w.err)
 		}
 	}
-	c.awaitNodes(ctx) // a node that times out here also fails to prepare
+	c.AwaitNodes(ctx) // a node that times out here also fails to prepare
 	return nil
 }
 
@@ -138,8 +138,8 @@ func (c *Catalog) deliverFirst(ctx context.Context, added backends, lists map[st
 // store applies its own timeout.
 func unaudited() context.Context { return context.Background() }
 
-// awaitNodes waits for the nodes to apply the stored endpoint lists.
-func (c *Catalog) awaitNodes(ctx context.Context) *operatorv1.Delivery {
+// AwaitNodes waits for the nodes to apply the stored endpoint lists.
+func (c *Catalog) AwaitNodes(ctx context.Context) *operatorv1.Delivery {
 	s := c.records.current()
 	return c.Presence.AwaitDelivery(ctx, func() *operatorv1.Delivery {
 		delivery := &operatorv1.Delivery{}

@@ -175,7 +175,7 @@ func encode(list *storev1.MemberList) ([]byte, error) {
 	if err = cmp.Or(err, w.Close()); err != nil {
 		return nil, err
 	}
-	if out.Len() > store.MaxEntryBytes && len(list.Deploys) > 0 && !needsLeader(list.Deploys[0]) {
+	if out.Len() > store.MaxEntryBytes && len(list.Deploys) > 0 && !NeedsLeader(list.Deploys[0]) {
 		return encode(&storev1.MemberList{Key: list.Key, Members: list.Members}) // history must not displace members
 	}
 	if out.Len() > store.MaxEntryBytes {
@@ -220,7 +220,7 @@ func compareMembers(a, b *storev1.Member) int {
 		strings.Compare(a.GetContainer(), b.GetContainer()))
 }
 
-func endpointsOf(members []*storev1.Member) []model.Endpoint {
+func EndpointsOf(members []*storev1.Member) []model.Endpoint {
 	endpoints := make([]model.Endpoint, len(members))
 	for i, m := range members {
 		endpoints[i] = model.Endpoint{Address: m.GetAddress(), Weight: m.GetWeight(), State: model.EndpointState(m.GetState())}

@@ -32,16 +32,16 @@ const (
 	maxRoutes = 100
 )
 
-// change is a validated request to change a service's members.
-type change struct {
-	key       string
-	addresses []string // canonical, sorted, without duplicates
+// Change is a validated request to change a service's members.
+type Change struct {
+	Key       string
+	Addresses []string // canonical, sorted, without duplicates
 	ttl       time.Duration
 }
 
-func parseChange(ctx context.Context, service string, addresses []string, ttl *durationpb.Duration) (change, error) {
+func ParseChange(ctx context.Context, service string, addresses []string, ttl *durationpb.Duration) (Change, error) {
 	audit.Describe(ctx, "service %.200q", service)
-	ch := change{key: endpointlist.ServicePrefix + service, ttl: ttl.AsDuration()}
+	ch := Change{Key: endpointlist.ServicePrefix + service, ttl: ttl.AsDuration()}
 	if err := endpointlist.CheckService(service); err != nil {
 		return ch, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
@@ -56,31 +56,31 @@ func parseChange(ctx context.Context, service string, addresses []string, ttl *d
 		if err != nil {
 			return ch, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 		}
-		ch.addresses = append(ch.addresses, address)
+		ch.Addresses = append(ch.Addresses, address)
 	}
-	slices.Sort(ch.addresses)
-	ch.addresses = slices.Compact(ch.addresses)
-	audit.Describe(ctx, "%s", ch.describe())
+	slices.Sort(ch.Addresses)
+	ch.Addresses = slices.Compact(ch.Addresses)
+	audit.Describe(ctx, "%s", ch.Describe())
 	return ch, nil
 }
 
-// describe summarizes the change for the audit trail.
-func (ch change) describe() string {
-	return fmt.Sprintf("service %s: %s", serviceName(ch.key), abbreviate(ch.addresses))
+// Describe summarizes the change for the audit trail.
+func (ch Change) Describe() string {
+	return fmt.Sprintf("service %s: %s", ServiceName(ch.Key), Abbreviate(ch.Addresses))
 }
 
-func (ch change) has(address string) bool {
-	_, found := slices.BinarySearch(ch.addresses, address)
+func (ch Change) Has(address string) bool {
+	_, found := slices.BinarySearch(ch.Addresses, address)
 	return found
 }
 
-// names reports whether m is a manually added member with one of the change's addresses.
-func (ch change) names(m *storev1.Member) bool { return ch.has(m.GetAddress()) && !isContainer(m) }
+// Names reports whether m is a manually added member with one of the change's addresses.
+func (ch Change) Names(m *storev1.Member) bool { return ch.Has(m.GetAddress()) && !IsContainer(m) }
 
 // activate returns a copy of members in which each of the change's addresses is present and active.
-func (ch change) activate(members []*storev1.Member, now time.Time) []*storev1.Member {
-	members = slices.DeleteFunc(slices.Clone(members), ch.names)
-	for _, address := range ch.addresses {
+func (ch Change) activate(members []*storev1.Member, now time.Time) []*storev1.Member {
+	members = slices.DeleteFunc(slices.Clone(members), ch.Names)
+	for _, address := range ch.Addresses {
 		m := &storev1.Member{Address: address}
 		if ch.ttl > 0 {
 			m.Expires = timestamppb.New(now.Add(ch.ttl))
@@ -94,41 +94,41 @@ func (ch change) activate(members []*storev1.Member, now time.Time) []*storev1.M
 func (c *Catalog) Add(
 	ctx context.Context, m *operatorv1.AddMembersRequest, author string,
 ) (*operatorv1.ChangeMembersResponse, error) {
-	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), m.GetTtl())
+	ch, err := ParseChange(ctx, m.GetService(), m.GetAddresses(), m.GetTtl())
 	if err != nil {
 		return nil, err
 	}
 	renewed := 0
-	for _, member := range c.records.current().byKey[ch.key].members() {
-		if ch.names(member) && member.GetState() == uint32(model.EndpointActive) && (member.GetExpires() != nil) == (ch.ttl > 0) {
+	for _, member := range c.records.current().byKey[ch.Key].members() {
+		if ch.Names(member) && member.GetState() == uint32(model.EndpointActive) && (member.GetExpires() != nil) == (ch.ttl > 0) {
 			renewed++
 		}
 	}
 	writing := ctx
-	if renewed == len(ch.addresses) { // heartbeats would flood the audit trail
+	if renewed == len(ch.Addresses) { // heartbeats would flood the audit trail
 		audit.Skip(ctx)
 		writing = unaudited()
 	}
-	err = c.editMembers(writing, ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
+	err = c.EditMembers(writing, ch.Key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
 		return ch.activate(members, c.Now()), nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	return c.confirm(ctx, ch.key), nil
+	return c.Confirm(ctx, ch.Key), nil
 }
 
 // Remove removes members from a service. In-flight requests complete. It may return [ErrNoMember].
 func (c *Catalog) Remove(
 	ctx context.Context, m *operatorv1.RemoveMembersRequest, author string,
 ) (*operatorv1.ChangeMembersResponse, error) {
-	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), nil)
+	ch, err := ParseChange(ctx, m.GetService(), m.GetAddresses(), nil)
 	if err != nil {
 		return nil, err
 	}
 	remaining := 0
-	err = c.editMembers(ctx, ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
-		for _, address := range ch.addresses {
+	err = c.EditMembers(ctx, ch.Key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
+		for _, address := range ch.Addresses {
 			at, found := slices.BinarySearchFunc(members, &storev1.Member{Address: address}, compareMembers)
 			if !found && at < len(members) && members[at].GetAddress() == address {
 				return nil, fmt.Errorf("%s belongs to container %s on node %s; stop the container instead: %w",
@@ -138,33 +138,33 @@ func (c *Catalog) Remove(
 				return nil, fmt.Errorf("%s is not a member of service %s: %w", address, m.GetService(), ErrNoMember)
 			}
 		}
-		members = slices.DeleteFunc(slices.Clone(members), ch.names)
+		members = slices.DeleteFunc(slices.Clone(members), ch.Names)
 		remaining = len(members)
 		return members, nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	response := c.confirm(ctx, ch.key)
-	response.Removed = ch.addresses
-	if remaining == 0 && c.inUse()[ch.key] != nil {
+	response := c.Confirm(ctx, ch.Key)
+	response.Removed = ch.Addresses
+	if remaining == 0 && c.inUse()[ch.Key] != nil {
 		response.Warnings = append(response.Warnings, fmt.Sprintf("service %s has no members left", m.GetService()))
 	}
 	return response, nil
 }
 
-// editMembers stores the members that edit returns, and journals the change. edit must not modify its argument.
-func (c *Catalog) editMembers(
+// EditMembers stores the members that edit returns, and journals the change. edit must not modify its argument.
+func (c *Catalog) EditMembers(
 	ctx context.Context, key, author string, edit func([]*storev1.Member) ([]*storev1.Member, error),
 ) error {
-	return c.editList(ctx, key, author, func(list *storev1.MemberList) (err error) {
+	return c.EditList(ctx, key, author, func(list *storev1.MemberList) (err error) {
 		list.Members, err = edit(list.Members)
 		return err
 	})
 }
 
-// editList is like editMembers for a service's whole list. edit may modify the list, but not its members and deploys.
-func (c *Catalog) editList(ctx context.Context, key, author string, edit func(*storev1.MemberList) error) error {
+// EditList is like editMembers for a service's whole list. edit may modify the list, but not its members and deploys.
+func (c *Catalog) EditList(ctx context.Context, key, author string, edit func(*storev1.MemberList) error) error {
 	var before, after *storev1.MemberList
 	_, err := c.records.update(ctx, key, func(old *storev1.MemberList) (*storev1.MemberList, error) {
 		before, after = old, withMembers(old, slices.Clone(old.GetMembers()))
@@ -174,25 +174,25 @@ func (c *Catalog) editList(ctx context.Context, key, author string, edit func(*s
 		return err
 	}
 	if text := describeChange(before.GetMembers(), after.GetMembers()); text != "" {
-		c.journal(key, author, text)
+		c.AddEvent(key, author, text)
 	}
 	return nil
 }
 
-func (c *Catalog) journal(key, author, text string) {
-	team := teams.Registry{Store: c.Store}.Owner(serviceName(key))
+func (c *Catalog) AddEvent(key, author, text string) {
+	team := teams.Registry{Store: c.Store}.Owner(ServiceName(key))
 	c.Journal.AddFor(team, journal.ServiceChanged, key, "by "+author+": "+text)
 }
 
-// confirm waits until the nodes have applied the stored change.
-func (c *Catalog) confirm(ctx context.Context, key string) *operatorv1.ChangeMembersResponse {
-	response := &operatorv1.ChangeMembersResponse{Delivery: c.awaitNodes(ctx)}
+// Confirm waits until the nodes have applied the stored change.
+func (c *Catalog) Confirm(ctx context.Context, key string) *operatorv1.ChangeMembersResponse {
+	response := &operatorv1.ChangeMembersResponse{Delivery: c.AwaitNodes(ctx)}
 	if c.inUse()[key] == nil {
 		response.Warnings = append(response.Warnings, "no route uses "+key+" yet")
 	}
 	if names := response.Delivery.GetDisconnected(); len(names) > 0 {
 		response.Warnings = append(response.Warnings,
-			"disconnected nodes keep the previous members until they reconnect: "+abbreviate(names))
+			"disconnected nodes keep the previous members until they reconnect: "+Abbreviate(names))
 	}
 	return response
 }
@@ -216,7 +216,7 @@ func (c *Catalog) Services() ([]*operatorv1.ServiceSummary, error) {
 		}
 	}
 	for _, route := range slices.Sorted(maps.Keys(active.Routes)) {
-		names := servicesOf(active, active.Routes[route])
+		names := ServicesOf(active, active.Routes[route])
 		for _, m := range active.MirrorsOf(active.Routes[route]) {
 			if name := m.Backend.GetService(); name != "" {
 				names = append(names, name)
@@ -241,7 +241,7 @@ func (c *Catalog) Services() ([]*operatorv1.ServiceSummary, error) {
 	}), nil
 }
 
-func servicesOf(resources *model.Resources, route *resourcev1.Route) (names []string) {
+func ServicesOf(resources *model.Resources, route *resourcev1.Route) (names []string) {
 	for _, pool := range resources.PoolsOf(route) {
 		for _, b := range pool.GetBackends() {
 			if b.GetService() != "" {
@@ -269,7 +269,7 @@ func (c *Catalog) ManualMembers() map[string][]string {
 // summarize describes a member. served holds the service's endpoints, whose states differ during a canary.
 func summarize(m *storev1.Member, served []model.Endpoint) *operatorv1.ServiceMember {
 	source, state := "docker", model.EndpointState(m.GetState())
-	if !isContainer(m) {
+	if !IsContainer(m) {
 		i, _ := slices.BinarySearchFunc(served, m.GetAddress(), func(e model.Endpoint, address string) int {
 			return strings.Compare(e.Address, address)
 		})
@@ -280,3 +280,5 @@ func summarize(m *storev1.Member, served []model.Endpoint) *operatorv1.ServiceMe
 		Node: m.GetNode(), Container: m.GetContainer(), Expires: m.GetExpires(),
 	}
 }
+
+func ServiceName(key string) string { return strings.TrimPrefix(key, endpointlist.ServicePrefix) }

@@ -1,4 +1,4 @@
-package catalog
+package deploy
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/backoff"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
@@ -49,10 +50,10 @@ const (
 // Replace replaces a service's manually added members without failing any request. The new members stay
 // pending (health checked but unused) until every node reports them healthy. A single write then switches all
 // nodes, and Replace waits for the old members to drain. It may return [ErrNotReplaced].
-func (c *Catalog) Replace(
+func (s *Deploys) Replace(
 	ctx context.Context, m *operatorv1.ReplaceMembersRequest, author string,
 ) (*operatorv1.ChangeMembersResponse, error) {
-	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), m.GetTtl())
+	ch, err := catalog.ParseChange(ctx, m.GetService(), m.GetAddresses(), m.GetTtl())
 	if err != nil {
 		return nil, err
 	}
@@ -60,14 +61,14 @@ func (c *Catalog) Replace(
 	if wait < 0 || wait > maxWait || drain < 0 || drain > maxWait {
 		return nil, fmt.Errorf("%w: wait and drain timeouts must be between 0 and %s", store.ErrInvalid, maxWait)
 	}
-	removed, err := c.switchMembers(ctx, ch, wait, drain, author)
+	removed, err := s.switchMembers(ctx, ch, wait, drain, author)
 	if err != nil {
 		return nil, err
 	}
-	response := c.confirm(ctx, ch.key)
+	response := s.Confirm(ctx, ch.Key)
 	response.Removed = removed
 	if len(removed) > 0 {
-		response.Open, err = c.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: removed}, drain)
+		response.Open, err = s.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: ch.Key, Addresses: removed}, drain)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("members replaced, but the old members may still have requests in flight: %w", err)
@@ -76,30 +77,30 @@ func (c *Catalog) Replace(
 }
 
 // switchMembers activates the new members once they are healthy, and returns the removed addresses.
-func (c *Catalog) switchMembers(
-	ctx context.Context, ch change, wait, drain time.Duration, author string,
+func (s *Deploys) switchMembers(
+	ctx context.Context, ch catalog.Change, wait, drain time.Duration, author string,
 ) (removed []string, err error) {
-	if err := c.claim(ctx, ch.key); err != nil {
+	if err := s.claim(ctx, ch.Key); err != nil {
 		return nil, err
 	}
-	defer c.release(ch.key)
-	if err := cmp.Or(c.finishInterrupted(ch.key), c.Presence.AwaitNodes(ctx)); err != nil {
+	defer s.Release(ch.Key)
+	if err := cmp.Or(s.finishInterrupted(ch.Key), s.Presence.AwaitNodes(ctx)); err != nil {
 		return nil, err
 	}
-	record := c.newRecord(ch, kindReplace, author)
-	if err := c.checkNewMembers(ctx, ch, wait, author); err != nil {
-		if undo := c.editMembers(unaudited(), ch.key, author, withoutPending); undo != nil {
-			c.Logger.Warn("cannot remove the pending members; they will expire", "service", ch.key, "error", undo)
+	record := s.newRecord(ch, kindReplace, author)
+	if err := s.checkNewMembers(ctx, ch, wait, author); err != nil {
+		if undo := s.EditMembers(unaudited(), ch.Key, author, catalog.WithoutPending); undo != nil {
+			s.Logger.Warn("cannot remove the pending members; they will expire", "service", ch.Key, "error", undo)
 		}
 		return nil, err
 	}
-	c.announceDrain(ctx, ch.key, ch.others(c.records.current().byKey[ch.key].members()), drain)
-	record.Ended = timestamppb.New(c.Now())
-	err = c.editList(context.WithoutCancel(ctx), ch.key, author, func(list *storev1.MemberList) error {
-		removed = ch.others(list.Members)
-		ch.replace(list, c.Now())
-		list.Deploys = trimHistory(slices.Insert(list.Deploys, 0, record))
-		if c.Store.CheckDeploys() != nil {
+	s.announceDrain(ctx, ch.Key, ch.Others(s.List(ch.Key).GetMembers()), drain)
+	record.Ended = timestamppb.New(s.Now())
+	err = s.EditList(context.WithoutCancel(ctx), ch.Key, author, func(list *storev1.MemberList) error {
+		removed = ch.Others(list.Members)
+		ch.Replace(list, s.Now())
+		list.Deploys = catalog.TrimHistory(slices.Insert(list.Deploys, 0, record))
+		if s.Store.CheckDeploys() != nil {
 			list.Deploys, list.Previous = nil, nil
 		}
 		return nil
@@ -107,51 +108,31 @@ func (c *Catalog) switchMembers(
 	return removed, err
 }
 
-// others returns the addresses of the manually added members that the change does not name.
-func (ch change) others(members []*storev1.Member) (addresses []string) {
-	for _, m := range members {
-		if !isContainer(m) && !ch.names(m) {
-			addresses = append(addresses, m.GetAddress())
-		}
-	}
-	return addresses
-}
-
-// replace makes the change's addresses the only manually added members, and remembers the previous ones.
-func (ch change) replace(list *storev1.MemberList, now time.Time) {
-	active, _ := withoutPending(list.Members)
-	if previous := (change{}).others(active); !slices.Equal(previous, ch.addresses) {
-		list.Previous = previous
-	}
-	containers := slices.DeleteFunc(list.Members, func(m *storev1.Member) bool { return !isContainer(m) })
-	list.Members = ch.activate(containers, now)
-}
-
 // announceDrain shortens the tunnel grace period of members that are about to be removed, so that the last tunnel
 // closes before the drain times out. A node that misses this query uses its default grace period.
-func (c *Catalog) announceDrain(ctx context.Context, key string, addresses []string, drain time.Duration) {
+func (s *Deploys) announceDrain(ctx context.Context, key string, addresses []string, drain time.Duration) {
 	if len(addresses) > 0 {
 		grace := durationpb.New(drain - min(drain/5, 2*time.Second))
-		c.queryNodes(ctx, &fleetv1.EndpointQuery{Key: key, Addresses: addresses, Drain: grace})
+		s.queryNodes(ctx, &fleetv1.EndpointQuery{Key: key, Addresses: addresses, Drain: grace})
 	}
 }
 
 // checkNewMembers adds the new members as pending and waits until they are healthy. If the old and new members
 // together exceed the limit of a list, it checks them in batches.
-func (c *Catalog) checkNewMembers(ctx context.Context, ch change, wait time.Duration, author string) error {
-	deadline, expires := time.Now().Add(wait), c.Now().Add(wait+pendingMargin)
-	size, members := len(ch.addresses), c.records.current().byKey[ch.key].members()
-	if len(ch.stage(members, expires)) > model.MaxEndpoints {
-		kept, _ := withoutPending(members)
+func (s *Deploys) checkNewMembers(ctx context.Context, ch catalog.Change, wait time.Duration, author string) error {
+	deadline, expires := time.Now().Add(wait), s.Now().Add(wait+pendingMargin)
+	size, members := len(ch.Addresses), s.List(ch.Key).GetMembers()
+	if len(ch.Stage(members, expires)) > model.MaxEndpoints {
+		kept, _ := catalog.WithoutPending(members)
 		size = max(model.MaxEndpoints-len(kept), 1)
 	}
-	for addresses := range slices.Chunk(ch.addresses, size) {
-		batch := change{key: ch.key, addresses: addresses}
-		err := c.editMembers(unaudited(), ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
-			return batch.stage(members, expires), nil
+	for addresses := range slices.Chunk(ch.Addresses, size) {
+		batch := catalog.Change{Key: ch.Key, Addresses: addresses}
+		err := s.EditMembers(unaudited(), ch.Key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
+			return batch.Stage(members, expires), nil
 		})
 		if err == nil {
-			err = c.awaitHealthy(ctx, batch, wait, deadline)
+			err = s.awaitHealthy(ctx, batch, wait, deadline)
 		}
 		if err != nil {
 			return err
@@ -161,83 +142,46 @@ func (c *Catalog) checkNewMembers(ctx context.Context, ch change, wait time.Dura
 }
 
 // claim reserves a service for one replacement or deploy, until release. It waits for an interrupted one to clean up.
-func (c *Catalog) claim(ctx context.Context, key string) error {
+func (s *Deploys) claim(ctx context.Context, key string) error {
 	for {
-		switch claimed, ending := c.tryClaim(key, func() bool { return ctx.Err() != nil }); {
+		switch claimed, ending := s.TryClaim(key, func() bool { return ctx.Err() != nil }); {
 		case claimed:
 			return nil
 		case !ending:
 			return fmt.Errorf("another deploy or replacement of %s is in progress: %w", key, ErrNotReplaced)
 		}
-		if err := c.pause(ctx); err != nil {
+		if err := s.pause(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// tryClaim reserves a service, or reports whether its current replacement is only cleaning up.
-func (c *Catalog) tryClaim(key string, isEnding func() bool) (claimed, ending bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if other := c.replacing[key]; other != nil {
-		return false, other()
-	}
-	c.replacing[key] = isEnding
-	return true, false
-}
-
-func (c *Catalog) release(key string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.replacing, key)
-}
-
-// stage returns a copy of members in which each missing address of the change is added as a pending member.
-// Pending members left by a previous leader are dropped.
-func (ch change) stage(members []*storev1.Member, expires time.Time) []*storev1.Member {
-	kept, _ := withoutPending(members) // left behind by a previous leader
-	staged := slices.Clone(kept)
-	for _, address := range ch.addresses {
-		m := &storev1.Member{Address: address, State: uint32(model.EndpointPending), Expires: timestamppb.New(expires)}
-		if _, found := slices.BinarySearchFunc(kept, m, compareMembers); !found {
-			staged = append(staged, m)
-		}
-	}
-	return staged
-}
-
-func withoutPending(members []*storev1.Member) ([]*storev1.Member, error) {
-	return slices.DeleteFunc(slices.Clone(members), func(m *storev1.Member) bool {
-		return m.GetNode() == "" && m.GetState() == uint32(model.EndpointPending)
-	}), nil
-}
-
 // awaitHealthy waits until the addresses pass their health checks on all nodes simultaneously.
-func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duration, deadline time.Time) error {
+func (s *Deploys) awaitHealthy(ctx context.Context, ch catalog.Change, wait time.Duration, deadline time.Time) error {
 	for {
-		obstacle := c.unhealthyReason(ctx, ch)
+		obstacle := s.unhealthyReason(ctx, ch)
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case !c.Store.IsLeader():
+		case !s.Store.IsLeader():
 			return replication.ErrNotLeader
 		case obstacle == "":
 			return nil
 		case !time.Now().Before(deadline):
 			return unhealthyError{fmt.Sprintf("new members did not become healthy within %s (%s)", wait, obstacle)}
 		}
-		if err := c.pause(ctx); err != nil {
+		if err := s.pause(ctx); err != nil {
 			return err
 		}
 	}
 }
 
 // unhealthyReason returns the reason why the addresses in ch are not ready for traffic, or "" if they are ready.
-func (c *Catalog) unhealthyReason(ctx context.Context, ch change) string {
-	if c.inUse()[ch.key] == nil {
+func (s *Deploys) unhealthyReason(ctx context.Context, ch catalog.Change) string {
+	if !s.Uses(ch.Key) {
 		return ""
 	}
-	return unreadyReason(c.queryNodes(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: ch.addresses}))
+	return unreadyReason(s.queryNodes(ctx, &fleetv1.EndpointQuery{Key: ch.Key, Addresses: ch.Addresses}))
 }
 
 // unreadyReason returns the first reason why a node cannot use the queried endpoints, or "".
@@ -260,34 +204,34 @@ func unreadyReason(results map[string]queryResult) string {
 
 // awaitDrained waits up to timeout for the endpoints to become idle. It returns the number of remaining
 // requests and tunnels.
-func (c *Catalog) awaitDrained(
+func (s *Deploys) awaitDrained(
 	ctx context.Context, query *fleetv1.EndpointQuery, timeout time.Duration,
 ) (open uint64, err error) {
 	deadline := time.Now().Add(timeout)
 	for {
 		open, complete := uint64(0), true
-		for _, r := range c.queryNodes(ctx, query) {
+		for _, r := range s.queryNodes(ctx, query) {
 			open, complete = open+r.progress.GetOpen(), complete && r.err == nil
 		}
-		if !c.Store.IsLeader() { // the followers' nodes are missing from the results
+		if !s.Store.IsLeader() { // the followers' nodes are missing from the results
 			return open, replication.ErrNotLeader
 		}
 		if open == 0 && complete || !time.Now().Before(deadline) {
 			return open, nil
 		}
-		if err := c.pause(ctx); err != nil {
+		if err := s.pause(ctx); err != nil {
 			return open, err
 		}
 	}
 }
 
 // pause waits between query rounds. The delay grows with the cluster size.
-func (c *Catalog) pause(ctx context.Context) error {
+func (s *Deploys) pause(ctx context.Context) error {
 	select {
-	case <-c.Fleet.Closed():
+	case <-s.Fleet.Closed():
 		return fleet.ErrClosed
 	default:
-		return backoff.Sleep(ctx, pollInterval+time.Duration(len(c.Fleet.Nodes()))*time.Millisecond)
+		return backoff.Sleep(ctx, pollInterval+time.Duration(len(s.Fleet.Nodes()))*time.Millisecond)
 	}
 }
 
@@ -298,22 +242,22 @@ type queryResult struct {
 }
 
 // queryNodes sends a query to every connected node that serves a config, and returns the results by node.
-func (c *Catalog) queryNodes(ctx context.Context, query *fleetv1.EndpointQuery) map[string]queryResult {
+func (s *Deploys) queryNodes(ctx context.Context, query *fleetv1.EndpointQuery) map[string]queryResult {
 	var mu sync.Mutex
 	results := map[string]queryResult{}
-	nodes := slices.DeleteFunc(c.Fleet.Nodes(), func(n fleet.Node) bool {
+	nodes := slices.DeleteFunc(s.Fleet.Nodes(), func(n fleet.Node) bool {
 		return !n.Connected || n.Applied == nil || n.Status.GetEndpointLists() == nil
 	})
-	forEach(nodes, concurrentQueries, func(n fleet.Node) {
+	catalog.ForEach(nodes, concurrentQueries, func(n fleet.Node) {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
-		result, err := c.Fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{EndpointQuery: query})
+		result, err := s.Fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{EndpointQuery: query})
 		if err == nil && result.GetEndpointProgress() == nil {
 			err = fmt.Errorf("node %s did not report endpoint status: %s", n.Name, result.GetReason())
 		}
 		traffic := result.GetEndpointTraffic()
 		if err == nil && query.GetTraffic() && traffic == nil {
-			traffic, err = c.sampleTraffic(ctx, n.Name, query)
+			traffic, err = s.sampleTraffic(ctx, n.Name, query)
 		}
 		mu.Lock()
 		defer mu.Unlock()

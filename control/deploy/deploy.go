@@ -1,4 +1,4 @@
-package catalog
+package deploy
 
 import (
 	"cmp"
@@ -7,16 +7,14 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/cluster/backoff"
-	"github.com/pyserve/pyserve/config/endpointlist"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/audit"
+	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -42,22 +40,22 @@ var errDeployEnded = fmt.Errorf("the deploy has already ended: %w", replication.
 // deployment is a running deploy. Until its switch, the store holds the old members as active and the new ones as
 // pending, so that any leader can withdraw it.
 type deployment struct {
-	*Catalog
-	change
+	*Deploys
+	catalog.Change
 	record             *storev1.Deploy // as last stored
 	watch, wait, drain time.Duration
 	progress           func(line string)
 	warnings           []string
 }
 
-// Deploy is like [Catalog.Replace], but first compares the new members with the old ones. If they are unhealthy or
+// Deploy is like [Deploys.Replace], but first compares the new members with the old ones. If they are unhealthy or
 // worse, it withdraws them and returns a rolled-back deploy. It also withdraws them if ctx ends before the switch.
-// For a rollback, the caller takes the addresses from [Catalog.Previous]. It may return [ErrNotReplaced] or
+// For a rollback, the caller takes the addresses from [Deploys.Previous]. It may return [ErrNotReplaced] or
 // [ErrSuperseded].
-func (c *Catalog) Deploy(
+func (s *Deploys) Deploy(
 	ctx context.Context, m *operatorv1.DeployRequest, author string, progress func(line string),
 ) (*operatorv1.DeployEvent, error) {
-	d, err := c.newDeployment(ctx, m, author, progress)
+	d, err := s.newDeployment(ctx, m, author, progress)
 	if err != nil {
 		return nil, err
 	}
@@ -66,16 +64,16 @@ func (c *Catalog) Deploy(
 		return nil, err
 	}
 	if response.Removed = removed; len(removed) > 0 {
-		progress("draining " + abbreviate(removed))
-		response.Open, err = c.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: d.key, Addresses: removed}, d.drain)
+		progress("draining " + catalog.Abbreviate(removed))
+		response.Open, err = s.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: d.Key, Addresses: removed}, d.drain)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s may still have requests in flight: %w", abbreviate(removed), err)
+		return nil, fmt.Errorf("%s may still have requests in flight: %w", catalog.Abbreviate(removed), err)
 	}
 	if err := d.advance(unaudited(), storev1.Deploy_PHASE_UNSPECIFIED, nil); err != nil && !errors.Is(err, errDeployEnded) {
 		return nil, err
 	}
-	returned := slices.ContainsFunc(c.records.current().byKey[d.key].members(), change{addresses: removed}.names)
+	returned := slices.ContainsFunc(s.List(d.Key).GetMembers(), catalog.Change{Addresses: removed}.Names)
 	if returned && !d.record.GetRolledBack() {
 		return nil, ErrSuperseded
 	}
@@ -83,15 +81,15 @@ func (c *Catalog) Deploy(
 	return &operatorv1.DeployEvent{Deploy: summarizeDeploy(m.GetService(), d.record), Change: response}, nil
 }
 
-func (c *Catalog) newDeployment(
+func (s *Deploys) newDeployment(
 	ctx context.Context, m *operatorv1.DeployRequest, author string, progress func(string),
 ) (*deployment, error) {
-	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), nil)
+	ch, err := catalog.ParseChange(ctx, m.GetService(), m.GetAddresses(), nil)
 	if err != nil {
 		return nil, err
 	}
 	d := &deployment{
-		Catalog: c, change: ch, record: c.newRecord(ch, kindDeploy, author), progress: progress,
+		Deploys: s, Change: ch, record: s.newRecord(ch, kindDeploy, author), progress: progress,
 		watch: m.GetWatch().AsDuration(), wait: m.GetWait().AsDuration(), drain: m.GetDrain().AsDuration(),
 	}
 	d.record.Message, d.record.CanaryPercent = m.GetMessage(), cmp.Or(m.GetCanaryPercent(), 100)
@@ -103,19 +101,19 @@ func (c *Catalog) newDeployment(
 		return nil, fmt.Errorf("%w: watch, wait and drain must be between 0 and %s", store.ErrInvalid, maxWait)
 	case m.GetCanaryPercent() > 100:
 		return nil, fmt.Errorf("%w: canary must be between 0 and 100 percent", store.ErrInvalid)
-	case c.inUse()[ch.key] == nil:
+	case !s.Uses(ch.Key):
 		return nil, fmt.Errorf("no route uses service %s (see pyservectl get services; "+
 			"to register members before a route, use pyservectl service add): %w", m.GetService(), ErrNotReplaced)
 	}
-	return d, c.Store.CheckDeploys()
+	return d, s.Store.CheckDeploys()
 }
 
 // run switches to the new members or withdraws them, and returns the members to drain.
 func (d *deployment) run(ctx context.Context) (removed []string, _ *operatorv1.ChangeMembersResponse, err error) {
-	if err := d.claim(ctx, d.key); err != nil {
+	if err := d.claim(ctx, d.Key); err != nil {
 		return nil, nil, err
 	}
-	defer d.release(d.key)
+	defer d.Release(d.Key)
 	if err := d.begin(ctx); err != nil {
 		return nil, nil, err
 	}
@@ -140,20 +138,20 @@ func (d *deployment) run(ctx context.Context) (removed []string, _ *operatorv1.C
 
 // begin stores the deploy's record, after finishing any interrupted deploy.
 func (d *deployment) begin(ctx context.Context) error {
-	if err := cmp.Or(d.finishInterrupted(d.key), d.Presence.AwaitNodes(ctx)); err != nil {
+	if err := cmp.Or(d.finishInterrupted(d.Key), d.Presence.AwaitNodes(ctx)); err != nil {
 		return err
 	}
 	d.record.Phase = storev1.Deploy_PHASE_CHECKING
-	return d.editList(unaudited(), d.key, d.record.GetAuthor(), func(list *storev1.MemberList) error {
-		list.Deploys = trimHistory(slices.Insert(list.Deploys, 0, d.record))
+	return d.EditList(unaudited(), d.Key, d.record.GetAuthor(), func(list *storev1.MemberList) error {
+		list.Deploys = catalog.TrimHistory(slices.Insert(list.Deploys, 0, d.record))
 		return nil
 	})
 }
 
 // evaluate checks and watches the new members. It returns the reason to withdraw them, or "".
 func (d *deployment) evaluate(ctx context.Context) (reason string, err error) {
-	d.progress("waiting for " + abbreviate(d.addresses) + " to become healthy")
-	err = d.checkNewMembers(ctx, d.change, d.wait, d.record.GetAuthor())
+	d.progress("waiting for " + catalog.Abbreviate(d.Addresses) + " to become healthy")
+	err = d.checkNewMembers(ctx, d.Change, d.wait, d.record.GetAuthor())
 	if unhealthy, ok := errors.AsType[unhealthyError](err); ok {
 		return unhealthy.reason, nil
 	}
@@ -166,18 +164,18 @@ func (d *deployment) evaluate(ctx context.Context) (reason string, err error) {
 // switchOver activates the new members, and returns the members that they replace. If they were already active, those
 // are the members that the earlier deploy replaced, because it may not have drained them.
 func (d *deployment) switchOver(ctx context.Context) (replaced []string, err error) {
-	d.progress("switching to " + abbreviate(d.addresses))
-	d.announceDrain(ctx, d.key, d.others(d.records.current().byKey[d.key].members()), d.drain)
+	d.progress("switching to " + catalog.Abbreviate(d.Addresses))
+	d.announceDrain(ctx, d.Key, d.Others(d.List(d.Key).GetMembers()), d.drain)
 	err = d.advance(context.WithoutCancel(ctx), storev1.Deploy_PHASE_PURGING, func(list *storev1.MemberList) error {
-		if !slices.ContainsFunc(list.Members, d.names) { // the team may have been deleted
+		if !slices.ContainsFunc(list.Members, d.Names) { // the team may have been deleted
 			return fmt.Errorf("the new members were removed during the deploy: %w", ErrNotReplaced)
 		}
-		d.replace(list, d.Now())
+		d.Change.Replace(list, d.Now())
 		list.Deploys[0].Ended = timestamppb.New(d.Now())
-		replaced = slices.DeleteFunc(slices.Clone(list.Previous), d.has)
+		replaced = slices.DeleteFunc(slices.Clone(list.Previous), d.Has)
 		return nil
 	})
-	if slices.ContainsFunc(d.records.current().byKey[d.key].members(), isContainer) {
+	if slices.ContainsFunc(d.List(d.Key).GetMembers(), catalog.IsContainer) {
 		d.warnings = append(d.warnings, "the service's Docker containers remain members until they stop")
 	}
 	return replaced, err
@@ -193,22 +191,22 @@ func (d *deployment) withdraw(reason string) (withdrawn []string, err error) {
 	}
 	err = d.advance(unaudited(), phase, func(list *storev1.MemberList) error {
 		if phase == storev1.Deploy_PHASE_PURGING {
-			withdrawn, _ = canaries(endpointsOf(list.Members), d.addresses)
+			withdrawn, _ = catalog.Canaries(catalog.EndpointsOf(list.Members), d.Addresses)
 		}
-		list.Members, _ = withoutPending(list.Members)
+		list.Members, _ = catalog.WithoutPending(list.Members)
 		r := list.Deploys[0]
 		r.RolledBack, r.Reason, r.Ended = true, reason, timestamppb.New(d.Now())
 		return nil
 	})
 	if err == nil {
-		d.journal(d.key, d.record.GetAuthor(), "rolled back: "+reason)
+		d.AddEvent(d.Key, d.record.GetAuthor(), "rolled back: "+reason)
 	}
 	return withdrawn, err
 }
 
 // settle waits until the nodes have the deploy's result, purges their caches if needed, and enters the next phase.
 func (d *deployment) settle(next storev1.Deploy_Phase) (*operatorv1.ChangeMembersResponse, error) {
-	response := d.confirm(unaudited(), d.key)
+	response := d.Confirm(unaudited(), d.Key)
 	if !d.Store.IsLeader() { // the followers' nodes are missing from the response
 		return nil, replication.ErrNotLeader
 	}
@@ -229,7 +227,7 @@ func (d *deployment) purge() error {
 	}
 	routes := slices.DeleteFunc(slices.Sorted(maps.Keys(active.Routes)), func(name string) bool {
 		route := active.Routes[name]
-		return route.GetCache() == nil || !slices.Contains(servicesOf(active, route), serviceName(d.key))
+		return route.GetCache() == nil || !slices.Contains(catalog.ServicesOf(active, route), catalog.ServiceName(d.Key))
 	})
 	for part := range slices.Chunk(routes, routesPerPurge) {
 		if _, err := d.Purge(unaudited(), &operatorv1.PurgeRequest{Routes: part}, "", d.record.GetAuthor()); err != nil {
@@ -243,8 +241,8 @@ func (d *deployment) purge() error {
 // the deploy's record, which is the list's first.
 func (d *deployment) advance(ctx context.Context, phase storev1.Deploy_Phase, edit func(*storev1.MemberList) error) error {
 	var next *storev1.Deploy
-	err := d.editList(ctx, d.key, d.record.GetAuthor(), func(list *storev1.MemberList) error {
-		if !proto.Equal(latestDeploy(list), d.record) {
+	err := d.EditList(ctx, d.Key, d.record.GetAuthor(), func(list *storev1.MemberList) error {
+		if !proto.Equal(catalog.LatestDeploy(list), d.record) {
 			return errDeployEnded
 		}
 		next = proto.CloneOf(d.record)
@@ -260,25 +258,20 @@ func (d *deployment) advance(ctx context.Context, phase storev1.Deploy_Phase, ed
 	return err
 }
 
-// needsLeader reports whether a deploy has steps left that must happen even if its command is gone.
-func needsLeader(r *storev1.Deploy) bool {
-	return isRunning(r) || r.GetPhase() == storev1.Deploy_PHASE_PURGING
-}
-
 // finishInterrupted withdraws or purges after the service's latest deploy, if a failure left it unfinished. The caller
 // has claimed the service.
-func (c *Catalog) finishInterrupted(key string) error {
-	r := latestDeploy(c.records.current().byKey[key].memberList())
-	if !needsLeader(r) {
+func (s *Deploys) finishInterrupted(key string) error {
+	r := catalog.LatestDeploy(s.List(key))
+	if !catalog.NeedsLeader(r) {
 		return nil
 	}
-	d := &deployment{Catalog: c, change: change{key: key, addresses: r.GetMembers()}, record: r, progress: func(string) {}}
-	if isRunning(r) {
+	d := &deployment{Deploys: s, Change: catalog.Change{Key: key, Addresses: r.GetMembers()}, record: r, progress: func(string) {}}
+	if catalog.IsRunning(r) {
 		if _, err := d.withdraw(interrupted); err != nil {
 			return err
 		}
-		err := c.Store.AppendAudit(unaudited(), audit.Entry{
-			Time: c.Now().UTC(), Actor: r.GetAuthor(), Method: "Deploy", What: d.describe(), Outcome: "rolled back: " + interrupted,
+		err := s.Store.AppendAudit(unaudited(), audit.Entry{
+			Time: s.Now().UTC(), Actor: r.GetAuthor(), Method: "Deploy", What: d.Describe(), Outcome: "rolled back: " + interrupted,
 		})
 		if err != nil {
 			return err
@@ -287,24 +280,3 @@ func (c *Catalog) finishInterrupted(key string) error {
 	_, err := d.settle(storev1.Deploy_PHASE_DRAINING)
 	return err
 }
-
-// finishDeploys finishes interrupted deploys in the background.
-func (l *leader) finishDeploys(ctx context.Context, s *snapshot) {
-	for key, r := range s.byKey {
-		if !needsLeader(latestDeploy(r.list)) {
-			continue
-		}
-		if claimed, _ := l.tryClaim(key, func() bool { return true }); !claimed {
-			continue
-		}
-		l.finishing.Go(func() {
-			defer l.release(key)
-			if err := l.finishInterrupted(key); err != nil {
-				l.Logger.Warn("cannot finish an interrupted deploy; retrying", "service", serviceName(key), "error", err)
-				_ = backoff.Sleep(ctx, time.Second)
-			}
-		})
-	}
-}
-
-func serviceName(key string) string { return strings.TrimPrefix(key, endpointlist.ServicePrefix) }

@@ -1,4 +1,4 @@
-package catalog
+package deploy
 
 import (
 	"context"
@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/replication"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -27,68 +27,31 @@ const (
 	fewRequests = 3
 )
 
-// canaries returns the pending subset of the sorted addresses, and the number of active endpoints.
-func canaries(endpoints []model.Endpoint, addresses []string) (pending []string, active int) {
-	for _, e := range endpoints {
-		if e.State == model.EndpointActive {
-			active++
-		} else if e.State == model.EndpointPending && (change{addresses: addresses}).has(e.Address) {
-			pending = append(pending, e.Address)
-		}
-	}
-	return pending, active
-}
-
-// servedEndpoints returns the endpoints that nodes receive. While a deploy is watched, its share of the requests is
-// derived here rather than stored, so that it holds when other members come and go.
-func servedEndpoints(list *storev1.MemberList) []model.Endpoint {
-	endpoints, r := endpointsOf(list.GetMembers()), latestDeploy(list)
-	if r.GetPhase() != storev1.Deploy_PHASE_WATCHING {
-		return endpoints
-	}
-	next, percent := change{addresses: r.GetMembers()}, r.GetCanaryPercent()
-	pending, active := canaries(endpoints, next.addresses)
-	added, leaving := change{addresses: pending}, change{addresses: next.others(list.GetMembers())}
-	for i := range endpoints {
-		switch e := &endpoints[i]; {
-		case percent < 100 && added.has(e.Address):
-			e.State, e.Weight = model.EndpointCanary, percent*uint32(active)
-		case percent < 100:
-			e.Weight = (100 - percent) * uint32(len(pending))
-		case added.has(e.Address):
-			e.State = model.EndpointActive
-		case leaving.has(e.Address) && len(pending) > 0:
-			e.State = model.EndpointPending // keeps its connections and health checks, for a rollback
-		}
-	}
-	return endpoints
-}
-
 // watchCanary sends the new members a percentage of the requests, and compares them with the other members. It returns
 // the reason to withdraw them, or "".
 func (d *deployment) watchCanary(ctx context.Context, percent uint32) (reason string, err error) {
-	members := d.stage(d.records.current().byKey[d.key].members(), d.Now())
-	pending, active := canaries(endpointsOf(members), d.addresses)
+	members := d.Stage(d.List(d.Key).GetMembers(), d.Now())
+	pending, active := catalog.Canaries(catalog.EndpointsOf(members), d.Addresses)
 	if len(pending) == 0 || active == 0 {
 		d.progress("skipping the watch: there are not both old and new members to compare")
 		return "", nil
 	}
-	query := &fleetv1.EndpointQuery{Key: d.key, Addresses: pending, Traffic: true}
+	query := &fleetv1.EndpointQuery{Key: d.Key, Addresses: pending, Traffic: true}
 	w := newCanaryWatch(d.watch, d.servesHTTP())
 	w.begin(d.queryNodes(ctx, query), percent == 100)
 	err = d.advance(unaudited(), storev1.Deploy_PHASE_WATCHING, func(list *storev1.MemberList) error {
-		list.Members = d.stage(list.Members, d.Now().Add(d.watch+pendingMargin))
+		list.Members = d.Stage(list.Members, d.Now().Add(d.watch+pendingMargin))
 		list.Deploys[0].CanaryPercent = percent
 		return nil
 	})
 	if err != nil {
 		return "", err
 	}
-	line := fmt.Sprintf("sending %d%% of the requests to %s for %s", percent, abbreviate(pending), visible.Duration(d.watch))
+	line := fmt.Sprintf("sending %d%% of the requests to %s for %s", percent, catalog.Abbreviate(pending), visible.Duration(d.watch))
 	d.progress(line)
-	d.journal(d.key, d.record.GetAuthor(), line)
+	d.AddEvent(d.Key, d.record.GetAuthor(), line)
 	if percent == 100 {
-		d.awaitNodes(ctx)
+		d.AwaitNodes(ctx)
 		if err := d.purge(); err != nil {
 			return "", err
 		}
@@ -132,7 +95,7 @@ func (d *deployment) servesHTTP() bool {
 		return true
 	}
 	for _, route := range active.Routes {
-		if route.GetTcp() == nil && slices.Contains(servicesOf(active, route), serviceName(d.key)) {
+		if route.GetTcp() == nil && slices.Contains(catalog.ServicesOf(active, route), catalog.ServiceName(d.Key)) {
 			return true
 		}
 	}
@@ -141,14 +104,14 @@ func (d *deployment) servesHTTP() bool {
 
 // sampleTraffic derives the queried endpoints' traffic from the general counters of a 0.3.0 node, which cover only
 // the busiest endpoints.
-func (c *Catalog) sampleTraffic(ctx context.Context, node string, q *fleetv1.EndpointQuery) (*fleetv1.EndpointTraffic, error) {
-	result, err := c.Fleet.SendCommand(ctx, node, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: 1000}})
+func (s *Deploys) sampleTraffic(ctx context.Context, node string, q *fleetv1.EndpointQuery) (*fleetv1.EndpointTraffic, error) {
+	result, err := s.Fleet.SendCommand(ctx, node, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: 1000}})
 	var queried, others judge.Counts
 	for _, b := range result.GetSample().GetBackends() {
 		for _, e := range b.GetEndpoints() {
 			switch {
 			case b.GetAddress() != q.GetKey():
-			case change{addresses: q.GetAddresses()}.has(e.GetAddress()):
+			case catalog.Change{Addresses: q.GetAddresses()}.Has(e.GetAddress()):
 				queried.Add(judge.CountsOf(e.GetCounts()))
 			default:
 				others.Add(judge.CountsOf(e.GetCounts()))
