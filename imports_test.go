@@ -38,8 +38,8 @@ var importRules = []struct {
 // do not depend on the YAML parser. Test support is exempt.
 const (
 	modelPackages = "config/model config/bundle config/credentials config/datafile config/endpointlist config/ipset " +
-		"config/opens config/site config/visible"
-	modelUsers = "node config/diff " + modelPackages
+		"config/diff config/opens config/site config/visible"
+	modelUsers = "node " + modelPackages
 )
 
 // libraryUsers confines a library to the folders that wrap it.

@@ -65,7 +65,10 @@ func TestOpenings(t *testing.T) {
 		{fmt.Sprintf(login, "email_domains: [a.test]"), fmt.Sprintf(login, ""), "admin: auth accepts more email domains", ""},
 		{fmt.Sprintf(login, "claim_headers: {X-A: email}"), fmt.Sprintf(login, ""), "admin: auth accepts unverified email addresses", ""},
 		{fmt.Sprintf(login, "session: 1h"), fmt.Sprintf(login, ""), "admin: auth accepts older sessions", ""},
-		{fmt.Sprintf(login, "claim_headers: {X-A: name}"), fmt.Sprintf(login, "scopes: [groups]"), "", ""},
+		{fmt.Sprintf(login, "claim_headers: {X-A: name}"), fmt.Sprintf(login, "scopes: [groups]"), "admin: clients can set the header x-a", ""},
+		{fmt.Sprintf(login, "scopes: [groups]"), fmt.Sprintf(login, ""), "", ""},
+		{"respond: {status: 503}", open, "admin: fixed 503 response removed", ""},
+		{"hosts: [a.test]", open, "admin: it matches more hosts or paths", ""},
 		{fmt.Sprintf(token, "audience: a"), fmt.Sprintf(token, ""), "admin: auth accepts another audience", ""},
 		{fmt.Sprintf(token, "issuer: a"), fmt.Sprintf(token, "issuer: [a, b]"), "admin: auth accepts another issuer", ""},
 		{"headers: {X-Client-Subject: CN=a}", open, "admin: condition on x-client-subject removed or changed", ""},
@@ -90,6 +93,31 @@ func TestOpenings(t *testing.T) {
 		}
 		if got := openings(after, before); got != c.back {
 			t.Errorf("from {%s} to {%s}: got %q, want %q", c.after, c.before, got, c.back)
+		}
+	}
+}
+
+func TestOpeningsBesideOtherRoutes(t *testing.T) {
+	const (
+		shop, missing = "{name: shop, port: 1}, ", "{name: missing, respond: {status: 404}}, "
+		canary        = "{name: canary, headers: {X-Canary: a}, port: 2}, "
+		identifies    = "{name: app, path: /app, port: 1, auth: {forward: {url: 'http://a', response_headers: [X-User]}}}, "
+		api           = "{name: api, path: /api, port: 1}, "
+		lost          = "admin: condition on clients removed or changed"
+	)
+	admin := func(options string) string { return shop + "{name: admin, port: 1, " + options + "}" }
+	for _, c := range []struct{ before, after, want string }{
+		{admin("hosts: [a.test], preserve_host: true, clients: [10.0.0.1]"), admin("hosts: [a.test], preserve_host: true"), lost},
+		{admin("path: /admin, clients: [10.0.0.1]"), admin("path: /admin"), lost},
+		{missing, missing + "{name: new, hosts: [a.test], port: 1}", "(new: new route)"},
+		{shop + canary, shop + canary + "{name: new, path: /new, port: 2}", "(new: new route)"},
+		{identifies + api, api, "api: clients can set the header x-user"},
+		{api, "{name: api, port: 1}", "api: it matches more hosts or paths"},
+	} {
+		before, _ := Parse([]byte("server: {reverse_proxy: ["+c.before+"]}"), nil)
+		after, _ := Parse([]byte("server: {reverse_proxy: ["+c.after+"]}"), nil)
+		if got := openings(before, after); got != c.want {
+			t.Errorf("from %s to %s: got %q, want %q", c.before, c.after, got, c.want)
 		}
 	}
 }

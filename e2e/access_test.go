@@ -33,7 +33,7 @@ func TestOpensWarning(t *testing.T) {
 	const opened = "[{admin ip removed}]"
 	check(0, "[]", "apply", "closed.yaml")
 	check(1, opened, "diff", "open.yaml")
-	check(0, opened, "plan", "open.yaml")
+	check(1, opened, "plan", "open.yaml")
 	check(0, opened, "rollback")
 	check(0, "[]", "apply", "closed.yaml")
 	if r := c.ctl("apply", "open.yaml"); !strings.Contains(r.stderr, "warning: this opens route admin: ip removed") {

@@ -180,7 +180,7 @@ func TestTeamsShareAnInheritedLogin(t *testing.T) {
 	c.mustApply(loginConfig(provider, "one"))
 	c.ctl("team", "create", "api", "--hosts", "wiki.test", "--paths", "/api").must(t, 0)
 	c.write("api.yaml", "{team: api, server: {reverse_proxy: [{name: web, hosts: [wiki.test], path: /api, "+
-		"respond: {body: api}, error_pages: {401: {file: denied.html}}}]}}")
+		"respond: {body: api}, error_pages: {401: denied.html}}]}}")
 	c.ctl("apply", "api.yaml").must(t, 0)
 
 	b := oidctest.NewBrowser(t, c.node("n1").listen)

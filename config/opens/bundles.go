@@ -26,7 +26,8 @@ func decodeChange(before, after *bundle.Bundle) (a, b *model.Resources, err erro
 		return nil, nil, err
 	}
 
-	changed, everything := changedRoutes(a, b), !sameListeners(a, b)
+	changed := changedRoutes(a, b)
+	everything := reachesAll(a, b, changed)
 	near, routes := newScope(changed), after.Section(model.KindRoute)
 	for i := 0; i < routes.Len() && (everything || len(changed) > 0); i++ {
 		stored, r := routes.At(i), &resourcev1.Route{}

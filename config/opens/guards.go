@@ -192,7 +192,8 @@ func weakenedJWT(a, b *resourcev1.JwtAuth) string {
 		return m.GetIssuers()
 	}
 	switch {
-	case a.GetJwksUrl() != b.GetJwksUrl() || a.GetJwksFile() != b.GetJwksFile() || a.GetDiscoveryUrl() != b.GetDiscoveryUrl():
+	case a.GetJwksUrl() != b.GetJwksUrl() || a.GetJwksFile() != b.GetJwksFile() || a.GetDiscoveryUrl() != b.GetDiscoveryUrl(),
+		!bytes.Equal(a.GetCaPem(), b.GetCaPem()):
 		return "auth trusts other signing keys"
 	case widensList(issuers(a), issuers(b)):
 		return "auth accepts another issuer"
@@ -213,7 +214,8 @@ func weakenedOIDC(a, b *resourcev1.OidcAuth) string {
 			model.ChecksVerifiedEmail(m) && (lenient || len(m.GetEmailDomains()) > 0)
 	}
 	switch {
-	case a.GetDiscoveryUrl() != b.GetDiscoveryUrl() || a.GetClientId() != b.GetClientId():
+	case a.GetDiscoveryUrl() != b.GetDiscoveryUrl() || a.GetClientId() != b.GetClientId(),
+		!bytes.Equal(a.GetCaPem(), b.GetCaPem()):
 		return "auth uses another provider or client"
 	case widensList(a.GetEmailDomains(), b.GetEmailDomains()):
 		return "auth accepts more email domains"

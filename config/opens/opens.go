@@ -56,7 +56,7 @@ const maxSteps = 20_000_000
 // Find returns the most serious opening of each route, sorted by route.
 func Find(before, after *model.Resources) []Opening {
 	changed := changedRoutes(before, after)
-	everything := !sameListeners(before, after)
+	everything := reachesAll(before, after, changed)
 	if len(changed) == 0 && !everything {
 		return nil
 	}
@@ -73,6 +73,7 @@ func Find(before, after *model.Resources) []Opening {
 	for _, name := range slices.Sorted(maps.Keys(after.Listeners())) {
 		c.compareListener(name)
 	}
+	c.compareIdentities()
 
 	if c.steps < 0 {
 		c.add(Opening{Reason: "too many routes to compare", Kind: Weakened, Hosts: []string{""}})
@@ -84,8 +85,10 @@ func Find(before, after *model.Resources) []Opening {
 
 func equal[M proto.Message](a, b M) bool { return proto.Equal(a, b) }
 
-func sameListeners(a, b *model.Resources) bool {
-	return maps.EqualFunc(a.Listeners(), b.Listeners(), equal)
+// reachesAll reports whether a change can open routes that do not overlap the changed ones.
+func reachesAll(a, b *model.Resources, changed []*resourcev1.Route) bool {
+	return !maps.EqualFunc(a.Listeners(), b.Listeners(), equal) ||
+		slices.ContainsFunc(changed, func(r *resourcev1.Route) bool { return identityHeaders(r) != nil })
 }
 
 // changedRoutes returns both versions of the routes that differ in their match or access rules.
@@ -115,11 +118,11 @@ func sameAccess(a, b *resourcev1.Route) bool {
 }
 
 // denies reports whether a route rejects all requests with a fixed response.
-func denies(r *resourcev1.Route) bool { return r.GetRespond().GetStatus()/100 == 4 }
+func denies(r *resourcev1.Route) bool { return r.GetRespond().GetStatus() >= http.StatusBadRequest }
 
 // hasContent reports whether a route serves anything that could be protected.
 func hasContent(r *resourcev1.Route) bool {
-	return r.GetRedirect() == nil && r.GetRespond().GetStatus() < http.StatusBadRequest
+	return r.GetRedirect() == nil && !denies(r)
 }
 
 type comparison struct {
@@ -273,6 +276,10 @@ func (c *comparison) judge(at cell, a, b *rule, known []*rule) (_ Opening, ok bo
 		return r.key == b.key && at.before.serves(r.route)
 	})
 
+	// A default route that responds with 404 only stands in for the lack of a route.
+	if a != nil && a.route != was && !matched && a.isDefault404() && c.after.config.Routes[a.name] != nil {
+		a = nil
+	}
 	if a != nil {
 		switch reason := c.guards.weakened(at, a.route, b.route); {
 		case reason == "":
@@ -306,11 +313,11 @@ func (c *comparison) judge(at cell, a, b *rule, known []*rule) (_ Opening, ok bo
 		o.Reason = trustChanged
 		return o, b.clients != nil && c.guards.trustOpens(at, b.clients)
 	}
-	return c.judgeNewMatch(at, o, b, known), true
+	return c.judgeNewMatch(at, o, a, b, known), true
 }
 
 // judgeNewMatch completes the opening for requests that b's earlier version did not match.
-func (c *comparison) judgeNewMatch(at cell, o Opening, b *rule, known []*rule) Opening {
+func (c *comparison) judgeNewMatch(at cell, o Opening, a, b *rule, known []*rule) Opening {
 	was := c.previous[b.name]
 	if was != nil && !denies(was.Route) {
 		o.Reason = cmp.Or(c.guards.weakened(at, was, b.route),
@@ -323,22 +330,89 @@ func (c *comparison) judgeNewMatch(at cell, o Opening, b *rule, known []*rule) O
 	o.Kind, o.Reason = Added, "new route"
 	if was != nil {
 		o.Reason = "new host or path"
+		wider := was.GetPath() != b.GetPath() && b.GetMatch() == matchPrefix &&
+			slices.Contains(pathChain(was.Route), b.GetPath())
+		if wider || len(was.GetHosts()) > 0 && len(b.GetHosts()) == 0 {
+			o.Kind, o.Reason = Unhidden, "it matches more hosts or paths"
+		}
 	}
 	for _, hidden := range known {
-		if hidden.route != was && !hidden.sharesTarget(b.route) {
+		remains := hidden.route != was && equal(hidden.Route, c.after.config.Routes[hidden.name])
+		reachable := a != nil && a.sharesTarget(b.route)
+		if hidden.route != was && !hidden.sharesTarget(b.route) || remains && reachable {
 			continue
 		}
 		if !at.before.serves(hidden.route) {
 			o.Kind, o.Reason = Unhidden, "now served on listener "+at.after.displayName()
-		} else if name := lostCondition(hidden.Route, b.Route); name != "" {
-			o.Kind, o.Reason = Unhidden, "condition on "+name+" removed or changed"
-			if name == "clients" || at.before.strips(name) { // a client cannot choose these
-				o.Kind = Weakened
-				return o
-			}
+			continue
+		}
+
+		name := lostCondition(hidden.Route, b.Route)
+		reason := "condition on " + name + " removed or changed"
+		switch {
+		case name == "":
+		case name == "clients" || at.before.strips(name): // a client cannot choose these
+			o.Kind, o.Reason = Weakened, reason
+			return o
+		case !remains:
+			o.Kind, o.Reason = Unhidden, reason
 		}
 	}
 	return o
+}
+
+// compareIdentities reports the routes on which clients can now send a backend a header that it trusts.
+func (c *comparison) compareIdentities() {
+	removed := map[[2]string]bool{} // by host and header
+	for _, b := range c.after.routes {
+		for _, header := range identityHeaders(b.Route) {
+			for _, host := range model.HostsOf(b.Route) {
+				removed[[2]string{host, header}] = true
+			}
+		}
+	}
+
+	for _, a := range c.before.routes {
+		for _, header := range identityHeaders(a.Route) {
+			for _, host := range model.HostsOf(a.Route) {
+				if !removed[[2]string{host, header}] && !removed[[2]string{"", header}] {
+					c.addForgeable(a, host, header)
+				}
+			}
+		}
+	}
+}
+
+// addForgeable reports the routes of a host that lead to a's backends, and do not remove a header.
+func (c *comparison) addForgeable(a *route, host, header string) {
+	for _, b := range c.after.routes {
+		if c.steps--; c.steps < 0 {
+			return
+		}
+		sameHost := host == "" || len(b.GetHosts()) == 0 || slices.Contains(b.GetHosts(), host)
+		if was := c.previous[b.name]; was != nil && sameHost && b.sharesTarget(a) &&
+			!slices.Contains(identityHeaders(b.Route), header) {
+			c.add(Opening{
+				Route: b.name, Reason: "clients can set the header " + header, Kind: Weakened,
+				Was: was.name, Guarded: was.name, Hosts: model.HostsOf(b.Route),
+			})
+		}
+	}
+}
+
+// identityHeaders returns the lower-case headers in which a route tells its backends who the client is.
+func identityHeaders(r *resourcev1.Route) (headers []string) {
+	auth := r.GetAuth()
+	names := slices.Clone(auth.GetForward().GetResponseHeaders())
+	for _, h := range slices.Concat(auth.GetJwt().GetClaimHeaders(), auth.GetOidc().GetClaimHeaders()) {
+		names = append(names, h.GetHeader())
+	}
+	for _, name := range names {
+		if name = strings.ToLower(name); name != "authorization" && name != "cookie" {
+			headers = append(headers, name)
+		}
+	}
+	return headers
 }
 
 // widens reports whether more clients may reach a listener whose host changes.

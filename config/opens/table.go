@@ -3,6 +3,7 @@ package opens
 import (
 	"cmp"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -298,5 +299,18 @@ func (r *route) sharesTarget(other *route) bool {
 // sameContent reports whether a client gains nothing by reaching one route instead of the other.
 func (r *route) sameContent(other *route) bool {
 	return r.sharesTarget(other) && equal(r.GetRequestHeaders(), other.GetRequestHeaders()) &&
-		equal(r.GetRewrite(), other.GetRewrite())
+		equal(r.GetRewrite(), other.GetRewrite()) && r.GetPreserveHost() == other.GetPreserveHost() &&
+		r.strippedPath() == other.strippedPath() && r.GetForwardPath() == other.GetForwardPath()
+}
+
+func (r *route) strippedPath() string {
+	if !r.GetStripPath() {
+		return ""
+	}
+	return strings.TrimSuffix(r.GetPath(), "/")
+}
+
+func (r *route) isDefault404() bool {
+	return r.GetRespond().GetStatus() == http.StatusNotFound && len(r.GetHosts()) == 0 && r.GetPath() == "/" &&
+		r.GetMatch() == matchPrefix && model.ConditionsOf(r.Route).Count() == 0
 }
