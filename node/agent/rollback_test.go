@@ -42,7 +42,7 @@ func TestRollbackWithAFullDisk(t *testing.T) {
 		path            string
 		proven          bool // it passes its trial
 	}
-	good, broken := release{1, 1, "/good", true}, release{2, 5, "/broken", false}
+	good, broken := release{1, 1, "/11", true}, release{2, 5, "/15", false}
 	for _, test := range []struct {
 		name    string
 		served  []release
@@ -51,19 +51,19 @@ func TestRollbackWithAFullDisk(t *testing.T) {
 		restart uint64 // revision served after a restart
 		note    string
 	}{
-		{"node of the wave", []release{good, broken}, release{3, 1, "/good", false}, false, 1, "the same config"},
+		{"node of the wave", []release{good, broken}, release{3, 1, "/11", false}, false, 1, "the same config"},
 		{
-			"the wave has passed its trial", []release{good, {2, 5, "/broken", true}}, release{3, 1, "/good", false},
+			"the wave has passed its trial", []release{good, {2, 5, "/15", true}}, release{3, 1, "/11", false},
 			false, 1, "the same config",
 		},
-		{"node outside the wave", []release{good}, release{3, 1, "/good", false}, false, 1, "the same config"},
+		{"node outside the wave", []release{good}, release{3, 1, "/11", false}, false, 1, "the same config"},
 		{
-			"an older config is on disk", []release{good, {1, 2, "/recent", false}, broken},
-			release{3, 2, "/recent", false}, false, 1, "serve revision 1",
+			"an older config is on disk", []release{good, {1, 2, "/12", false}, broken},
+			release{3, 2, "/12", false}, false, 1, "serve revision 1",
 		},
-		{"only the wave is on disk", []release{broken}, release{3, 1, "/good", false}, false, 5, "serve revision 5"},
-		{"rollback by a control node of 0.2.0", []release{good, broken}, release{2, 6, "/good", false}, false, 1, "the same config"},
-		{"rollback to an unknown config", []release{good, broken}, release{2, 6, "/ancient", false}, true, 1, "serve revision 1"},
+		{"only the wave is on disk", []release{broken}, release{3, 1, "/11", false}, false, 5, "serve revision 5"},
+		{"rollback by a control node of 0.2.0", []release{good, broken}, release{2, 6, "/11", false}, false, 1, "the same config"},
+		{"rollback to an unknown config", []release{good, broken}, release{2, 6, "/10", false}, true, 1, "serve revision 1"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()

@@ -14,6 +14,9 @@ type identities map[string]*hostIdentities
 
 type hostIdentities struct {
 	headers map[string][]string // by team
+	// byBackend holds the headers by backend address. It covers the cluster's routes whose names look
+	// like a team's.
+	byBackend map[string][]string
 	// inheritable holds the auth policies of the cluster's routes. Equal ones are identical.
 	inheritable map[filter.Identifier]bool
 }
@@ -26,7 +29,7 @@ func (all *identities) add(r *Route) {
 	for _, key := range r.hostKeys() {
 		h := (*all)[key]
 		if h == nil {
-			h = &hostIdentities{map[string][]string{}, map[filter.Identifier]bool{}}
+			h = &hostIdentities{map[string][]string{}, map[string][]string{}, map[filter.Identifier]bool{}}
 			(*all)[key] = h
 		}
 
@@ -35,8 +38,29 @@ func (all *identities) add(r *Route) {
 		}
 		for _, name := range r.identifier.IdentityHeaders() {
 			carriesCredentials := strings.EqualFold(name, "authorization") || strings.EqualFold(name, "cookie")
-			if !carriesCredentials && !slices.Contains(h.headers[team], name) {
-				h.headers[team] = append(h.headers[team], name)
+			if carriesCredentials {
+				continue
+			}
+			h.headers[team] = withName(h.headers[team], name)
+			for address := range r.backendAddresses {
+				h.byBackend[address] = withName(h.byBackend[address], name)
+			}
+		}
+	}
+}
+
+func withName(names []string, name string) []string {
+	if slices.Contains(names, name) {
+		return names
+	}
+	return append(names, name)
+}
+
+func (r *Route) backendAddresses(yield func(string) bool) {
+	for _, p := range r.EachPool {
+		for _, m := range p.Members() {
+			if !yield(m.Backend.Address()) {
+				return
 			}
 		}
 	}
@@ -56,7 +80,7 @@ func (all identities) inherits(host []byte, r *Route) bool {
 }
 
 // removeIdentities removes the identity headers of a route's owner from the request, and also those
-// of the cluster if the route inherits its auth.
+// of the cluster if the route inherits its auth, and those that other routes send to its backends.
 func (x *Exchange) removeIdentities(host []byte, found *Route) {
 	all := x.table.Restrictions.identities
 	if all == nil {
@@ -80,6 +104,11 @@ func (x *Exchange) removeIdentities(host []byte, found *Route) {
 		remove(h.headers[team])
 		if inherits {
 			remove(h.headers[""])
+		}
+		if len(h.headers) > 1 || h.headers[team] == nil {
+			for address := range found.backendAddresses {
+				remove(h.byBackend[address])
+			}
 		}
 	}
 }

@@ -185,6 +185,10 @@ func (o *OIDC) checkSession(jar *cookieJar) (result verified, _ *filter.Response
 		c.User = s.Subject
 		r := c.Reject(http.StatusForbidden, fmt.Sprintf("Your account does not have access to this page: %v.", err), err)
 		r.Links = []filter.Link{o.chooseAccount(pageOf(c)), {Text: "Log out", URL: filter.LogoutPath}}
+		if keys, err := o.provider(); err == nil && keys.metadata.EndSession == "" && o.isEndpoint(keys.metadata.Issuer) {
+			const text = "If the provider offers no other account, first sign out there"
+			r.Links = append(r.Links, filter.Link{Text: text, URL: keys.metadata.Issuer})
+		}
 		return result, r
 	}
 	return verified{identity, s.end(o.oidcPolicy), c.LoginVersion(), renew.UnixMilli()}, nil

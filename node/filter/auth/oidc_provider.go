@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -146,6 +147,9 @@ func (p *oidcPolicy) exchange(ctx context.Context, keys *fetchedKeys, l *loginSt
 			return nil, &providerError{"the provider's token endpoint did not respond with a token", err}
 		}
 		cause := p.describe(cmp.Or(e.ErrorCode, "status "+strconv.Itoa(e.Response.StatusCode)), e.ErrorDescription)
+		if rejected == nil && hidesBadCode(ctx, *config, l, e) {
+			e.ErrorCode = "invalid_grant"
+		}
 		switch {
 		case e.ErrorCode == "invalid_client", e.ErrorCode == "unauthorized_client", e.Response.StatusCode == http.StatusUnauthorized:
 			rejected = cmp.Or(rejected, fmt.Errorf("the provider rejected client_id or the client secret with %s", cause))
@@ -164,6 +168,18 @@ func (p *oidcPolicy) exchange(ctx context.Context, keys *fetchedKeys, l *loginSt
 		}
 	}
 	return nil, &loginError{http.StatusBadGateway, clientRejected, rejected}
+}
+
+// hidesBadCode reports whether an unauthorized_client error is about the code. Gitea sends it for that,
+// and for a wrong secret. If another secret gets another response, the secret is not the cause.
+func hidesBadCode(ctx context.Context, config oauth2.Config, l *loginState, e *oauth2.RetrieveError) bool {
+	if e.ErrorCode != "unauthorized_client" || e.Response.StatusCode != http.StatusBadRequest {
+		return false
+	}
+	config.ClientSecret = rand.Text()
+	_, err := config.Exchange(ctx, rand.Text(), oauth2.VerifierOption(l.Verifier))
+	other, ok := errors.AsType[*oauth2.RetrieveError](err)
+	return ok && other.ErrorCode == e.ErrorCode && other.ErrorDescription != e.ErrorDescription
 }
 
 // describe quotes an OAuth error for a page or a log.

@@ -68,7 +68,7 @@ func TestIdentityHeadersAreRemovedOnOtherRoutes(t *testing.T) {
 		s.Route.Auth = auth
 		return s
 	}
-	team := proxytest.To("/team", w.port)
+	team := proxytest.To("/team", newWorld(t, ann).port)
 	team.Name = "shop/web"
 
 	for method, identifying := range map[string]proxytest.Site{
@@ -82,7 +82,7 @@ func TestIdentityHeadersAreRemovedOnOtherRoutes(t *testing.T) {
 	} {
 		identifying.Route.Hosts = []string{"*.test"}
 		_, b := w.start(identifying, proxytest.RootSite(w.port), team, w.site("/reports", ""),
-			withKey("api", "/api", "X-API-Key"), withKey("own", "/own", "X-User"))
+			withKey("api/v1", "/api", "X-API-Key"), withKey("own", "/own", "X-User"))
 		b.LogIn(wiki + "/reports")
 		b.Cookies["app"] = "1"
 		for address, kept := range map[string]bool{
@@ -437,5 +437,26 @@ func TestLoginResults(t *testing.T) {
 	}
 	if want := []bool{false, true, true, true, false}; !slices.Equal(failed, want) {
 		t.Errorf("recent failures: got %v, want %v", failed, want)
+	}
+}
+
+func TestUnauthorizedClientMayMeanABadCode(t *testing.T) {
+	for expected, want := range map[string]string{oidctest.Secret: "code_rejected", "other": "client_rejected"} {
+		w := newWorld(t, behavior{Intercept: func(w http.ResponseWriter, r *http.Request) bool {
+			if r.URL.Path != "/token" {
+				return false
+			}
+			_, secret, _ := r.BasicAuth()
+			secret, _ = url.QueryUnescape(secret)
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusBadRequest)
+			fmt.Fprintf(w, `{"error": "unauthorized_client", "error_description": "%t"}`, secret == expected)
+			return true
+		}})
+		p, b := w.start(w.site("/", ""))
+		b.Get(b.Authorize(wiki + "/"))
+		if got := p.OnlyRoute().Login().Counts(); got[want] != 1 {
+			t.Errorf("the provider expects the secret %q: got %v, want %s", expected, got, want)
+		}
 	}
 }
