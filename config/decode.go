@@ -293,11 +293,12 @@ func (r *reader) addRoutes(top value, d *documentSettings, out *model.Resources)
 	routes.defaults = d.server.defaults.Value
 	routes.checkListeners(httpListeners(out))
 	routes.checkUnreached()
-	routes.warnLoops(httpListeners(out))
+	redirects := routes.loopAdvice()
 	hasRoute := r.legacy.AddRoutes(legacyTable{routes}, top, append(d.redirects, d.server.redirects...))
 	if routes.ofTeam = d.team.IsSet() || r.Tolerates(ForTeam); !routes.ofTeam {
 		routes.warnOwnListeners(d.server.tcp, out.Listeners())
 	}
 	routes.resources(out)
+	routes.warnLoops(redirects, out)
 	return hasRoute
 }

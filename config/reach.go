@@ -430,18 +430,3 @@ func (index priorityIndex) above(priority int32, rules []string, of site) *route
 	}
 	return nil
 }
-
-// mayBeOutranked reports whether path is also matched by a route that may outrank g by priority. It ignores
-// hosts and conditions, and returns true once the comparison budget in *steps is exhausted.
-func (s *routeSet) mayBeOutranked(g *routeGroup, path string, steps *int) bool {
-	return s.prioritized && slices.ContainsFunc(s.groups, func(other *routeGroup) bool {
-		if *steps--; other.position > 0 {
-			*steps -= 100
-		}
-		if *steps < 0 {
-			return true
-		}
-		rival := other.priority() > g.priority() || other != g && other.priority() == g.priority() && g.priority() != 0
-		return rival && other.matches(path)
-	})
-}
