@@ -43,6 +43,11 @@ func (h *handshakeFailures) add(p *port, state tls.ConnectionState, err error) {
 	h.counts[key]++
 }
 
+func (h *handshakeFailures) total() (sum uint64) {
+	h.each(func(n float64, _ ...string) { sum += uint64(n) })
+	return sum
+}
+
 func (h *handshakeFailures) each(add addSeries) {
 	h.mu.Lock()
 	counts := maps.Clone(h.counts)

@@ -114,6 +114,8 @@ func (n *Node) Sample(routes int) *fleetv1.Sample { return n.sample(routes, mete
 func (n *Node) sample(routes int, by meter.Selection) *fleetv1.Sample {
 	m := report.Sample(n.live.Load().view(), n.meter, routes, by)
 	m.At, m.Load = durationpb.New(time.Since(n.created)), n.Load()
+	_, invalidHeaders := n.proxyHeaders.Counts()
+	m.FailedHandshakes = n.handshakes.total() + invalidHeaders
 	return m
 }
 

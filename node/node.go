@@ -351,6 +351,7 @@ func (n *Node) serve(g *Generation) {
 	g.configureTracing(old)
 	g.activateSites(old)
 	n.live.Store(g)
+	n.proxy.ConfigChanged()
 	n.flags.warnUnused(n.logger, g, old)
 	n.activated.warnUnused(n.logger, g, old)
 	n.registry.StartServing()

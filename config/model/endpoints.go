@@ -2,6 +2,7 @@ package model
 
 import (
 	"fmt"
+	"math"
 	"net/url"
 	"slices"
 	"strconv"
@@ -44,6 +45,30 @@ const (
 	// EndpointCanary endpoints are active, and receive the share of their weight under every balancing policy.
 	EndpointCanary
 )
+
+// ReplacedWeight marks a pending endpoint as an old member in the last phase of a deploy. It receives
+// the requests that the canaries cannot serve. It is not a state, because older nodes treat unknown
+// states as active.
+const ReplacedWeight = math.MaxUint32
+
+// WithoutCanary returns the endpoints for a node that cannot learn how a deploy ends. The old members
+// are active again, and the new ones serve while no old one is healthy. It returns nil if no deploy is
+// running.
+func WithoutCanary(endpoints []Endpoint) []Endpoint {
+	if !slices.ContainsFunc(endpoints, func(e Endpoint) bool { return e.State == EndpointCanary }) {
+		return nil
+	}
+	endpoints = slices.Clone(endpoints)
+	for i := range endpoints {
+		switch e := &endpoints[i]; {
+		case e.State == EndpointCanary:
+			e.State = EndpointTerminating
+		case e.State == EndpointPending && e.Weight == ReplacedWeight:
+			e.State, e.Weight = EndpointActive, 0
+		}
+	}
+	return endpoints
+}
 
 // DiscoveryKey identifies the endpoint list that the control plane supplies for b. It is the backend's address plus
 // any Consul filters or port, or "" if nodes resolve the endpoints themselves.

@@ -294,6 +294,7 @@ func (a *Agent) Run(ctx context.Context) {
 		a.retrySave()
 		a.saveIssued(false)
 		a.saveEndpoints(false)
+		a.endCanariesIfDisconnected()
 		a.mu.Unlock()
 		a.suspendIfIsolated()
 		if a.pause.wait(ctx) != nil {

@@ -101,6 +101,9 @@ func (a *Agent) RunDegraded(ctx context.Context, why error) {
 	watching.Go(func() { a.disk.trial.watch(ctx) })
 	watching.Go(func() { a.keepAnswers(ctx.Done()) })
 	defer watching.Wait()
+	a.mu.Lock()
+	a.setCanariesEnded(true)
+	a.mu.Unlock()
 	again := time.NewTicker(degradedLogInterval)
 	defer again.Stop()
 	for {

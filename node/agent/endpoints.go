@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -18,6 +19,8 @@ type endpointState struct {
 	lists   map[string]*endpointlist.List
 	version *fleetv1.EndpointVersion
 	file    endpointFile
+	// canariesEnded is set while the node serves its lists without their canaries.
+	canariesEnded bool
 	// current is the time at which the endpoint lists were last known to be up to date, in Unix nanoseconds. It
 	// is read without holding Agent.mu.
 	current atomic.Int64
@@ -120,10 +123,41 @@ func (a *Agent) saveEndpoints(now bool) {
 // confirmEndpoints records that the endpoint lists are current. It is called periodically while the node is
 // connected.
 func (a *Agent) confirmEndpoints() {
+	a.setCanariesEnded(false)
 	now := a.options.Now()
 	a.endpoints.current.Store(now.UnixNano())
 	if a.saveEndpoints(false); len(a.endpoints.lists) > 0 {
 		a.endpoints.file.touch(now)
+	}
+}
+
+// canaryTimeout is how long a disconnected node continues a deploy. It outlasts a change of leader.
+const canaryTimeout = 10 * time.Second
+
+// endCanariesIfDisconnected returns to the old members of running deploys, since no control node could
+// withdraw the new ones.
+func (a *Agent) endCanariesIfDisconnected() {
+	if !a.disconnectedSince.IsZero() && a.options.Now().Sub(a.disconnectedSince) > canaryTimeout {
+		a.setCanariesEnded(true)
+	}
+}
+
+func (a *Agent) setCanariesEnded(ended bool) {
+	if a.endpoints.canariesEnded == ended {
+		return
+	}
+	a.endpoints.canariesEnded = ended
+
+	for key, list := range a.endpoints.lists {
+		switch old := model.WithoutCanary(list.Endpoints); {
+		case old == nil:
+		case ended:
+			a.options.Logger.Warn("no control node is reachable during a deploy; preferring the old members",
+				"service", key)
+			a.options.Node.SetEndpoints(key, old)
+		default:
+			a.options.Node.SetEndpoints(key, list.Endpoints)
+		}
 	}
 }
 

@@ -114,3 +114,39 @@ func TestListInUseOutlivesItsRemoval(t *testing.T) {
 		t.Error("a peer's bundle is accepted although the node lacks its list")
 	}
 }
+
+func TestCanaryEndsWithoutAControlNode(t *testing.T) {
+	s := newFakeControl(t)
+	r := newTestAgent(t, s, testOptions{now: s.clock.now}).run()
+	w, b := s.welcome(t), serviceBundle(t, "a")
+	update := listUpdate(s.authority.ReleaseKey(), 1)
+	update.GetEndpoints().Lists = append(update.GetEndpoints().Lists, endpointlist.Sign(s.authority.ReleaseKey(), "service:a",
+		[]model.Endpoint{
+			{Address: "127.0.0.1:1", State: model.EndpointCanary},
+			{Address: "127.0.0.1:2", State: model.EndpointPending, Weight: model.ReplacedWeight},
+		}).Message(nil))
+	w.deliver(t, update)
+	w.serve(t, 1, s.sign(1, 1, b), nil, b)
+
+	check := func(want string) {
+		t.Helper()
+		for _, pool := range r.node.Routes()[0].EachPool {
+			if got := pool.Select(0, nil).Endpoint(); got != want {
+				t.Errorf("requests go to %s, want %s", got, want)
+			}
+		}
+	}
+	check("127.0.0.1:1")
+	r.stop()
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.disconnectedSince = s.clock.now().Add(-canaryTimeout / 2)
+	r.endCanariesIfDisconnected()
+	check("127.0.0.1:1")
+	r.disconnectedSince = s.clock.now().Add(-2 * canaryTimeout)
+	r.endCanariesIfDisconnected()
+	check("127.0.0.1:2")
+	r.confirmEndpoints()
+	check("127.0.0.1:1")
+}

@@ -51,6 +51,10 @@ func (fw *forwarder) send() *Failure {
 		if f != nil {
 			fw.recordAttempt(b, f)
 		}
+		if other := fw.otherVersion(f); other != nil {
+			b = other
+			continue
+		}
 		next := fw.nextBackend(f)
 		if next == nil {
 			fw.selection.Cancel(target)

@@ -188,8 +188,10 @@ func (x *Exchange) account(f *Failure) {
 	}
 	if x.result.headSent {
 		s.grpcStatus = fw.grpcStatus()
+		s.declined = x.ctx.Target.Upgrade && fw.attempt.backend != nil && fw.response.Status/100 == 2
 	}
 	x.record.count(s)
+	x.record.countOutcome(s, f)
 	fw.countLastAttempt(s)
 	if x.result.status >= http.StatusInternalServerError && x.result.class == "" && fw.attempt.backend != nil {
 		x.record.recordBackendError()

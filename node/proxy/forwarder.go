@@ -62,6 +62,7 @@ type attempt struct {
 	web        *grpcweb.Conn     // conn, if it translates gRPC-Web or Connect
 	needsHTTP1 bool              // a backend rejected the request over HTTP/2
 	declines   declines
+	switched   bool          // the request was repeated on the other version of a deploy
 	delay      time.Duration // backoff before the next attempt
 	waited     time.Duration // total backoff so far
 	aborted    *Failure      // reported to the client at the end of a complete response; see abortWebCall
@@ -93,7 +94,11 @@ func (fw *forwarder) forward() *Failure {
 	if m := fw.req.route.mirror; m != nil && !fw.req.ctx.Target.Upgrade {
 		fw.mirrored = m.Select()
 	}
-	if f := fw.send(); f != nil {
+	counts := fw.telemetry.counts(fw.req.route)
+	counts.AddWaiting(fw.client.shard, 1)
+	f := fw.send()
+	counts.AddWaiting(fw.client.shard, -1)
+	if f != nil {
 		return f
 	}
 	if fw.response.Status == http.StatusSwitchingProtocols {

@@ -83,7 +83,7 @@ func (fw *forwarder) recordAttempt(b *upstream.Backend, f *Failure) {
 	}
 	if f == nil {
 		one.Status = fw.response.Status
-		b.Attempts.Ended(fw.client.shard, statusToCount(one.Status, fw.grpcStatus()), one.Took)
+		fw.countResponse(b, statusToCount(one.Status, fw.grpcStatus()), one.Took)
 	} else {
 		fw.countFailed(b, f, one.Took)
 		if f.Err != nil {
@@ -133,5 +133,5 @@ func (fw *forwarder) countLastAttempt(s summary) {
 	case s.grpcStatus > 0 && status < http.StatusBadRequest: // such as UNIMPLEMENTED, which a deploy must notice
 		status = http.StatusBadRequest
 	}
-	fw.attempt.backend.Attempts.Ended(fw.client.shard, status, fw.attemptTook(s.took))
+	fw.countResponse(fw.attempt.backend, status, fw.attemptTook(s.took))
 }

@@ -144,6 +144,7 @@ type telemetry struct {
 	sampledUnrouted recentrequests.Mark
 	failures        failurelog.Log
 	recent          failurelog.Recent
+	paths           meter.Paths
 }
 
 // counts returns the metrics of r, which is nil for a request without a route.

@@ -11,6 +11,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/upstream"
@@ -34,6 +35,7 @@ type summary struct {
 	received   int64 // request body bytes
 	grpcStatus int   // -1 if there is none
 	part       int   // number of the traffic split part, or 0
+	declined   bool  // the backend responded to an upgrade with a 2xx status
 }
 
 // grpcStatusName returns the name of the gRPC status, or "" if there is none.
@@ -255,3 +257,64 @@ func (rec *recorder) key() recentrequests.Key {
 	k.AddQuery(rec.req.table.Sampled, query)
 	return k
 }
+
+// minAbandoned is how long a client must have waited for its departure to count against a route.
+const minAbandoned = 3 * time.Second
+
+// countOutcome counts the request as its client saw it. f is its failure, or nil.
+func (rec *recorder) countOutcome(s summary, f *Failure) {
+	status, route, target := rec.result.status, rec.req.route, &rec.req.ctx.Target
+	gaveUp := status == 0 && rec.result.class == ClassClient
+	if gaveUp && (s.took < minAbandoned || rec.attempt.backend == nil) {
+		return
+	}
+	kind := uint8(rec.req.Request.Method) << 1
+	if target.Upgrade {
+		kind++
+	}
+	key := meter.PathKey(kind, target.Host, target.Path)
+
+	outcome, local := meter.Success, rec.attempt.backend == nil
+	switch {
+	case gaveUp:
+		outcome = meter.Unanswered
+	case status == 0, statusToCount(status, s.grpcStatus) >= 500, rec.result.class == ClassUpstreamAfter:
+		outcome = meter.Failed
+	case status >= 400, s.grpcStatus > 0, s.declined:
+		outcome = meter.Rejected
+	case meter.IsRedirect(status) && (route == nil || route.redirects):
+		rec.paths.Observe(key, meter.Redirected, false) // a backend may later send it instead
+	case meter.IsRedirect(status):
+		outcome = meter.Redirected
+	}
+
+	trial := !local && rec.attempt.backend.IsCanary() || rec.paths.IsOutdated(rec.req.begun)
+	known := rec.paths.Observe(key, outcome, trial)
+	counts, shard := rec.counts(route), rec.client.shard
+	switch {
+	case outcome == meter.Success && (local || rec.result.cache == meter.CacheStale):
+		counts.Succeeded(shard, rec.req.begun, -1)
+	case outcome == meter.Success:
+		counts.Succeeded(shard, rec.req.begun, max(s.took, 0))
+	case outcome == meter.Failed:
+		counts.Unsuccessful(shard, outcome, known || f != nil && f.Class == ClassUpstreamBefore && (f.unsent || local))
+	case local && rec.deniesClient(outcome):
+		counts.Denied(shard, outcome)
+	default:
+		counts.Unsuccessful(shard, outcome, known)
+	}
+}
+
+// deniesClient reports whether a response of the proxy depends on who asks, rather than on the path.
+func (rec *recorder) deniesClient(o meter.Outcome) bool {
+	switch rec.result.status {
+	case http.StatusUnauthorized, http.StatusTooManyRequests:
+		return true
+	case http.StatusForbidden:
+		return rec.req.Request.Method != http1.OPTIONS // otherwise a CORS preflight has failed
+	}
+	return o == meter.Redirected && rec.req.route.filters.access != nil && rec.result.cache == 0 // to a login
+}
+
+// ConfigChanged must be called when another config begins to serve.
+func (p *Proxy) ConfigChanged() { p.paths.ConfigChanged() }

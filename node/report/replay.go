@@ -26,6 +26,7 @@ func Replay(live, next *Generation, sample *recentrequests.Sample) *fleetv1.Repl
 	keys, span := sample.All(time.Now())
 	off := live.Listeners[0].Table.Sampled == nil
 	r := replay{live: live, next: next, counts: &fleetv1.Replay{Span: durationpb.New(span), Off: off}}
+	r.serving = map[string]bool{}
 	for weight, key := range keys {
 		r.add(uint64(weight), key)
 	}
@@ -42,6 +43,7 @@ type replay struct {
 	paths      []pathshape.Path // parallel to moved
 	others     []pathshape.Path // paths of the other requests
 	counts     *fleetv1.Replay
+	serving    map[string]bool // the next generation's routes that serve a sampled request
 }
 
 type movedRequest struct {
@@ -79,6 +81,9 @@ func (r *replay) add(weight uint64, encoded []byte) {
 		return
 	}
 	new := after.destination(k)
+	if new.Route != nil {
+		r.serving[text(new.Route.Name())] = true
+	}
 	if effect := handshakeEffect(before, after, k.Host); effect != 0 && old.Route != nil && new.Route != nil {
 		r.move(weight, old, proxy.Destination{}, effect, before, after)
 		return
@@ -173,6 +178,7 @@ func (r *replay) aggregate() {
 		if sums[at] == nil {
 			sums[at] = &fleetv1.MovedRequests{
 				Method: one.method, Host: text(one.host), Path: at.shape, From: one.from, To: one.to, Effect: one.effect,
+				Empties: !r.serving[one.from] && r.counts.Undecided == 0 && r.next.Route(one.from) != nil,
 			}
 		}
 		sums[at].Count++

@@ -24,11 +24,11 @@ func Sample(live *Generation, meters *meter.Set, routes int, by meter.Selection)
 	all, selected, used := meters.Sample(min(routes, maxSampledRoutes), by)
 	open, total := meters.Connections()
 	m := &fleetv1.Sample{
-		Connections: open, ConnectionsTotal: total, All: counts(&all), RouteCount: uint32(used), Bounds: meter.Bounds(),
+		Connections: open, ConnectionsTotal: total, All: withOutcomes(&all), RouteCount: uint32(used), Bounds: meter.Bounds(),
 		Revision: live.revision(),
 	}
 	for i := range selected {
-		m.Routes = append(m.Routes, &fleetv1.RouteCounts{Route: text(selected[i].Route), Counts: counts(&selected[i].Counts)})
+		m.Routes = append(m.Routes, &fleetv1.RouteCounts{Route: text(selected[i].Route), Counts: withOutcomes(&selected[i].Counts)})
 	}
 	if live != nil && by == meter.Busiest {
 		m.Backends, m.BackendCount = live.busiestBackends(min(routes, maxSampledRoutes))
@@ -75,7 +75,7 @@ func EndpointTraffic(registry *upstream.Registry, q *fleetv1.EndpointQuery) *fle
 			}
 		}
 	}
-	return &fleetv1.EndpointTraffic{Queried: counts(&queried), Others: counts(&others), OthersOpen: open}
+	return &fleetv1.EndpointTraffic{Queried: withOutcomes(&queried), Others: withOutcomes(&others), OthersOpen: open}
 }
 
 type countsByAddress map[string]*meter.Counts
@@ -110,6 +110,24 @@ func counts(c *meter.Counts) *fleetv1.Counts {
 		CacheHits: c.CacheHits, CacheMisses: c.CacheMisses,
 		Failures: &failures, WithoutResponse: c.Failures[upstreamBefore] + c.Failures[internal],
 	}
+}
+
+func withOutcomes(c *meter.Counts) *fleetv1.Counts {
+	m, o := counts(c), &c.Outcomes
+	buckets := o.Buckets[:]
+	for len(buckets) > 0 && buckets[len(buckets)-1] == 0 {
+		buckets = buckets[:len(buckets)-1]
+	}
+
+	m.Outcomes = &fleetv1.Outcomes{
+		Successes: o.Count[meter.Success], Redirects: o.Count[meter.Redirected],
+		Rejected: o.Count[meter.Rejected], Unanswered: o.Count[meter.Unanswered], Silent: o.Silent,
+		Denied:        o.Denied,
+		KnownFailed:   o.Known[meter.Failed] + o.Known[meter.Unanswered],
+		KnownRejected: o.Known[meter.Redirected] + o.Known[meter.Rejected],
+		Waiting:       o.Waiting, ActiveSeconds: o.ActiveSeconds, Buckets: slices.Clone(buckets),
+	}
+	return m
 }
 
 // Indexes of failure classes in meter.Counts.Failures.

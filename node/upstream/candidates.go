@@ -57,6 +57,10 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList, pace *bu
 			}
 			c, e, state, health := c, b.endpoint, b.listedAs(), b.verdict.Load().State
 			c.Backend, c.index, c.weight, c.rank, c.healthy = b, int32(j), e.weight.Load(), e.priority.Load(), b.accepts(health)
+			replaced := state == model.EndpointPending && c.weight == model.ReplacedWeight
+			if replaced {
+				state, c.weight = model.EndpointTerminating, 1
+			}
 			c.inRotation = m.Weight > 0 && b.Drained() == nil && state != model.EndpointPending &&
 				(state != model.EndpointMissing || c.healthy)
 			c.isAvoided, c.unresponsive = b.Avoided(), b.responses.ejection.Load() != nil

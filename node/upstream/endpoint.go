@@ -354,6 +354,9 @@ func (b *Backend) listedAs() model.EndpointState {
 	return model.EndpointState(b.endpoint.state.Load())
 }
 
+// IsCanary reports whether b is a new member of a running deploy.
+func (b *Backend) IsCanary() bool { return b.listedAs() == model.EndpointCanary }
+
 // Listed returns an endpoint's state as reported by its discovery source. ok is false if the source has removed
 // the endpoint.
 func (b *Backend) Listed() (state model.EndpointState, ok bool) {

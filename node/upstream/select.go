@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/upstream/balance"
 )
 
@@ -25,6 +24,7 @@ type eligible struct {
 	usesAvoided  bool                  // backends includes avoided members as a last resort
 	failOpen     bool                  // verdicts are ignored
 	healthy      bool                  // backends includes a healthy, reachable member
+	hasCanary    bool                  // backends includes a canary
 	large        bool                  // rebuilds are coalesced
 	fallbacks    atomic.Uint64         // number of fallback selections
 }
@@ -66,6 +66,7 @@ func (t *eligible) excludes(b *Backend) bool {
 
 // prepare initializes the load balancing policy's state for the eligible backends in t.
 func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
+	t.hasCanary = lists != nil && slices.ContainsFunc(t.backends, (*Backend).IsCanary)
 	if p.table != nil {
 		t.byMember = make([]*Backend, len(p.members))
 		if lists != nil {
@@ -91,7 +92,7 @@ func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 	}
 	candidates := balance.Candidates{Weights: weights, Load: t, Random: p.options.Random}
 	// Policies that compare load would starve a canary, or flood it if it fails fast.
-	if lists != nil && slices.ContainsFunc(chosen, func(c candidate) bool { return c.listedAs() == model.EndpointCanary }) {
+	if t.hasCanary && slices.ContainsFunc(t.backends, func(b *Backend) bool { return !b.IsCanary() }) {
 		t.selector = balance.ByWeight(candidates, previous)
 		return
 	}
@@ -220,6 +221,25 @@ func (t *eligible) standbyFor(tried []*Backend, bounds *breaker) *Backend {
 	for _, b := range t.standby {
 		if !slices.Contains(tried, b) && (bounds == nil || !bounds.atMaxConnections(b)) {
 			return b
+		}
+	}
+	return nil
+}
+
+// HasCanary reports whether the new members of a running deploy receive requests.
+func (p *Pool) HasCanary() bool { return p.eligible.Load().hasCanary }
+
+// OtherVersion returns a usable endpoint of b's service that is a canary if b is not, and the reverse.
+// It returns nil if there is none.
+func (p *Pool) OtherVersion(b *Backend) *Backend {
+	t := p.eligible.Load()
+	for _, list := range [...][]*Backend{t.standby, t.backends} {
+		start := p.options.Random()
+		for i := range uint64(len(list)) {
+			other := list[(start+i)%uint64(len(list))]
+			if other.Configured() == b.Configured() && other.IsCanary() != b.IsCanary() {
+				return other
+			}
 		}
 	}
 	return nil

@@ -144,7 +144,9 @@ func (c *conn) forward(ctx context.Context, table func() *Table, timeout time.Du
 		return f
 	}
 	took := time.Since(c.begun)
-	r.stats.meter(c.Proxy.Meter).Ended(0, http.StatusOK, took, 0, 0)
+	counts := r.stats.meter(c.Proxy.Meter)
+	counts.Ended(0, http.StatusOK, took, 0, 0)
+	counts.Succeeded(0, c.begun, -1)
 	s := &session{server: c.Server, stats: r.stats, permit: c.selection.Permit(), connectTook: took, retries: len(c.attempts)}
 	s.owner = proxy.TunnelOwner{Route: r.name, Key: r.key, Listener: r.listener, Backend: c.backend}
 	if c.AccessLog != nil {

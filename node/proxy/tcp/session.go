@@ -12,6 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/selection"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
@@ -28,6 +29,7 @@ type session struct {
 	permit      upstream.Permit
 	connectTook time.Duration
 	retries     int
+	adopted     bool // from another process
 }
 
 // start starts the tunnel, which takes over the session's circuit breaker permit.
@@ -46,6 +48,10 @@ func (s *session) ended(sum tunnel.Summary) {
 	s.permit.Release(upstream.Permit{})
 	meters := s.server.Proxy.Meter
 	s.stats.meter(meters).Transferred(0, int64(sum.ToBackend.Bytes), int64(sum.ToClient.Bytes))
+	if !s.adopted && sum.ToClient.Bytes == 0 && !errors.Is(sum.Err, tunnel.ErrPassedOn) {
+		s.stats.meter(meters).EndedSilently()
+		s.owner.Backend.Attempts.EndedSilently()
+	}
 	meters.AddConnections(0, -1)
 	s.stats.open.Add(-1)
 	if s.owner.Origin == nil || s.server.AccessLog == nil || errors.Is(sum.Err, tunnel.ErrPassedOn) {
@@ -80,7 +86,7 @@ func (s *Server) Adopt(r proxy.TunnelRecord, route *Route, client, backend *net.
 	if route == nil {
 		return errors.Join(client.Close(), backend.Close())
 	}
-	adopted := &session{server: s, stats: route.stats}
+	adopted := &session{server: s, stats: route.stats, adopted: true}
 	adopted.owner = proxy.TunnelOwner{Route: r.Route, Key: r.Key, Listener: r.Listener, Origin: r.Origin}
 	if b := route.member(r.Backend); b != nil {
 		b = cmp.Or(b.EndpointAt(r.Endpoint), b)
@@ -124,6 +130,11 @@ func (c *conn) recordFailure(f *failure) {
 	owner.Route = stats.name
 	e, counts := entryOf(owner), stats.meter(c.Proxy.Meter)
 	counts.Ended(0, f.status, e.Took, 0, 0)
+	if f.status < http.StatusInternalServerError {
+		counts.Denied(0, meter.Rejected)
+	} else {
+		counts.Unsuccessful(0, meter.Failed, c.backend != nil)
+	}
 	record := &failurelog.Request{
 		ID: owner.Origin.RequestID, Begun: c.begun, Took: e.Took, Route: owner.Route, Method: protocol, Host: c.serverName,
 		Client: c.client().String(), Status: f.status, Class: string(f.class), Message: f.message, Setting: f.setting,

@@ -1,6 +1,7 @@
 package meter
 
 import (
+	"net/http"
 	"sync/atomic"
 	"time"
 )
@@ -9,6 +10,8 @@ import (
 // lazily. It is safe for concurrent use.
 type Attempts struct {
 	shards atomic.Pointer[[]attemptCounters]
+	// Rare subsets of the attempts that succeeded.
+	redirects, silent atomic.Uint64
 }
 
 // Attempt results. An attempt counts as failed if it gets a 5xx response or no response.
@@ -37,7 +40,16 @@ func (a *Attempts) Ended(shard uint32, status int, took time.Duration) {
 		result = refused
 	}
 	(*shards)[shard&uint32(len(*shards)-1)][result][bucket(took)].Add(1)
+	if IsRedirect(status) {
+		a.redirects.Add(1)
+	}
 }
+
+// IsRedirect reports whether a status sends the client elsewhere.
+func IsRedirect(status int) bool { return status/100 == 3 && status != http.StatusNotModified }
+
+// EndedSilently counts an established TCP connection that has ended without a reply.
+func (a *Attempts) EndedSilently() { a.silent.Add(1) }
 
 // create allocates the counters. Concurrent callers all get the same counters.
 func (a *Attempts) create() *[]attemptCounters {
@@ -55,6 +67,8 @@ func (a *Attempts) AddTo(c *Counts) {
 	if shards == nil {
 		return
 	}
+	redirects := a.redirects.Load() // first, so that it cannot exceed the attempts
+	c.Outcomes.Silent += a.silent.Load()
 	for i := range *shards {
 		for result := range (*shards)[i] {
 			for duration := range (*shards)[i][result] {
@@ -62,12 +76,18 @@ func (a *Attempts) AddTo(c *Counts) {
 				c.Requests += n
 				c.Buckets[duration] += n
 				switch result {
+				case succeeded:
+					c.Outcomes.Count[Success] += n
+					c.Outcomes.Buckets[duration] += n
 				case refused:
 					c.ClientErrors += n
+					c.Outcomes.Count[Rejected] += n
 				case failed:
 					c.Errors += n
 				}
 			}
 		}
 	}
+	c.Outcomes.Count[Success] -= redirects
+	c.Outcomes.Count[Redirected] += redirects
 }

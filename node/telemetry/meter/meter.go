@@ -25,8 +25,8 @@ import (
 
 const (
 	maxShards = 32
-	// maxClasses is the maximum number of failure classes. It is chosen so that shardCounters fills five cache
-	// lines (320 bytes). The next smaller size, 256 bytes, has room for only four classes.
+	// maxClasses is the maximum number of failure classes. It is chosen so that shardCounters fills whole cache
+	// lines.
 	maxClasses = 12
 	// unknown is the label for an out-of-range index. That is a caller bug, which should show in the metrics
 	// rather than fail the request.

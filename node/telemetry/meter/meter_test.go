@@ -428,7 +428,7 @@ func TestMemoryPerRoute(t *testing.T) {
 	if each := (idle - before) / routes; each > 128 {
 		t.Errorf("a route that is not used costs %d bytes", each)
 	}
-	if each := (busy - idle) / used; each > 1024 {
+	if each := (busy - idle) / used; each > 1600 {
 		t.Errorf("a route that is used on two shards costs %d bytes", each)
 	}
 	t.Logf("%d bytes unused, %d bytes more when used on two shards", (idle-before)/routes, (busy-idle)/used)

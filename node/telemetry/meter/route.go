@@ -28,7 +28,7 @@ type Route struct {
 	classes uint8 // number of Options.Classes, and the index of "unknown"
 	mask    uint8 // shards - 1
 	// counters is nil until the first request, because most routes in a large config are rarely used. An unused
-	// Route takes 32 bytes and a map entry; allocating the counters adds 288 bytes, plus 320 bytes per shard.
+	// Route takes 32 bytes and a map entry; allocating the counters adds 320 bytes, plus 576 bytes per shard.
 	counters atomic.Pointer[counters]
 }
 
@@ -40,6 +40,9 @@ type counters struct {
 	cache         atomic.Pointer[cacheCounters] // nil until the first request to a cached route
 	sampled       atomic.Uint64                 // request count at the last Sample with Recent
 	exemplars     atomic.Pointer[exemplars]     // nil until the first traced request
+
+	lastSuccess           atomic.Int64 // Unix seconds
+	activeSeconds, silent atomic.Uint64
 }
 
 // grpcCounters counts a route's gRPC calls by status.
@@ -60,6 +63,7 @@ type shardCounters struct {
 	received, sent            atomic.Uint64 // bytes
 	retries                   atomic.Uint64
 	failures                  [maxClasses + 1]atomic.Uint64
+	outcomes                  outcomeCounters
 }
 
 // Ended counts a completed request: the response status (0 for none), its duration, and the body bytes

@@ -24,7 +24,8 @@ type Counts struct {
 	// Received and Sent are body bytes from and to clients.
 	Received, Sent uint64
 	// Buckets counts requests by duration; see Bounds. The last is the overflow bucket.
-	Buckets [len(bounds) + 1]uint64
+	Buckets  [len(bounds) + 1]uint64
+	Outcomes Outcomes
 }
 
 // RouteCounts holds a route's name and counters.
@@ -58,8 +59,7 @@ type candidate struct {
 func (s *Set) Sample(limit int, by Selection) (all Counts, selected []RouteCounts, used int) {
 	var candidates []candidate
 	for _, r := range s.used() {
-		t := r.totals()
-		c := t.counts()
+		c := r.counts()
 		all.add(&c)
 		used++
 		requests := c.Requests
@@ -73,8 +73,7 @@ func (s *Set) Sample(limit int, by Selection) (all Counts, selected []RouteCount
 		}
 	}
 	for _, r := range keepBusiest(candidates, limit) {
-		t := r.totals()
-		selected = append(selected, RouteCounts{r.name, t.counts()})
+		selected = append(selected, RouteCounts{r.name, r.counts()})
 	}
 	return all, selected, used
 }
@@ -86,8 +85,10 @@ func keepBusiest(routes []candidate, limit int) []candidate {
 	return routes[:min(len(routes), limit)]
 }
 
-func (t *totals) counts() Counts {
+func (r *Route) counts() Counts {
+	t := r.totals()
 	c := Counts{Received: t.received, Sent: t.sent, Buckets: t.buckets, Failures: t.failures, GRPC: t.grpc}
+	c.Outcomes = r.outcomes()
 	c.CacheHits, c.CacheMisses = t.cache[CacheHit]+t.cache[CacheStale], t.cache[CacheMiss]+t.cache[CacheRevalidated]
 	for i, n := range t.requests {
 		c.Requests += n
@@ -113,6 +114,7 @@ func (c *Counts) add(more *Counts) {
 	c.Sent += more.Sent
 	c.CacheHits += more.CacheHits
 	c.CacheMisses += more.CacheMisses
+	c.Outcomes.add(&more.Outcomes)
 	for i, n := range more.Buckets {
 		c.Buckets[i] += n
 	}

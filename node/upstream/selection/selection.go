@@ -159,7 +159,21 @@ func (s *Selection) Retry(repeat bool) *upstream.Backend {
 	return last[0]
 }
 
-// Cancel undoes a call to Retry whose attempt was abandoned. before is the Target from before that call.
+// OtherVersion selects an endpoint of the other version in a deploy, or returns nil. A sticky client
+// keeps its cookie.
+func (s *Selection) OtherVersion(b *upstream.Backend) *upstream.Backend {
+	other := s.Pool.OtherVersion(b)
+	if other == nil || !s.admit(s.Pool, other) {
+		return nil
+	}
+	if s.named == b {
+		s.named = other
+	}
+	return other
+}
+
+// Cancel undoes a call to Retry or OtherVersion whose attempt was abandoned.
+// before is the Target from before that call.
 func (s *Selection) Cancel(before Target) {
 	s.releaseNext()
 	s.Target = before

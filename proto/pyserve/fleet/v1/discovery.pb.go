@@ -228,7 +228,7 @@ type ListedEndpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// host:port.
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	// Zero means 1.
+	// Zero means 1. The highest value marks a pending endpoint that a running deploy has replaced.
 	Weight uint32 `protobuf:"varint,2,opt,name=weight,proto3" json:"weight,omitempty"`
 	// 0 active, 1 pending, 2 terminating, 3 missing, 4 canary. Nodes of 0.3.0 treat a canary as active.
 	State         uint32 `protobuf:"varint,3,opt,name=state,proto3" json:"state,omitempty"`

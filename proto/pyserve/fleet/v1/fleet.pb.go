@@ -275,7 +275,7 @@ func (x Drain_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Drain_What.Descriptor instead.
 func (Drain_What) EnumDescriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{65, 0}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{66, 0}
 }
 
 type CheckNodeRequest struct {
@@ -4420,11 +4420,13 @@ type MovedRequests struct {
 	// The path pattern, such as "/users/*".
 	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
 	// The old and new route names. Empty if no route matches.
-	From          string       `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
-	To            string       `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
-	Effect        ReplayEffect `protobuf:"varint,6,opt,name=effect,proto3,enum=pyserve.fleet.v1.ReplayEffect" json:"effect,omitempty"`
-	Count         uint64       `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`
-	Weight        uint64       `protobuf:"varint,8,opt,name=weight,proto3" json:"weight,omitempty"`
+	From   string       `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
+	To     string       `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
+	Effect ReplayEffect `protobuf:"varint,6,opt,name=effect,proto3,enum=pyserve.fleet.v1.ReplayEffect" json:"effect,omitempty"`
+	Count  uint64       `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`
+	Weight uint64       `protobuf:"varint,8,opt,name=weight,proto3" json:"weight,omitempty"`
+	// The old route still exists, but serves no sampled request anymore.
+	Empties       bool `protobuf:"varint,700,opt,name=empties,proto3" json:"empties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4513,6 +4515,13 @@ func (x *MovedRequests) GetWeight() uint64 {
 		return x.Weight
 	}
 	return 0
+}
+
+func (x *MovedRequests) GetEmpties() bool {
+	if x != nil {
+		return x.Empties
+	}
+	return false
 }
 
 // FailureRecord holds a node's records of failed requests.
@@ -5168,10 +5177,12 @@ type Sample struct {
 	Revision uint64 `protobuf:"varint,260,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The backends with the most attempts since startup, and the number of backends with any. Unset from older
 	// nodes, or if recent was set.
-	Backends      []*BackendCounts `protobuf:"bytes,300,rep,name=backends,proto3" json:"backends,omitempty"`
-	BackendCount  *uint32          `protobuf:"varint,301,opt,name=backend_count,json=backendCount,proto3,oneof" json:"backend_count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Backends     []*BackendCounts `protobuf:"bytes,300,rep,name=backends,proto3" json:"backends,omitempty"`
+	BackendCount *uint32          `protobuf:"varint,301,opt,name=backend_count,json=backendCount,proto3,oneof" json:"backend_count,omitempty"`
+	// Connections that ended with a failed TLS handshake or an invalid PROXY protocol header.
+	FailedHandshakes uint64 `protobuf:"varint,700,opt,name=failed_handshakes,json=failedHandshakes,proto3" json:"failed_handshakes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Sample) Reset() {
@@ -5277,6 +5288,13 @@ func (x *Sample) GetBackends() []*BackendCounts {
 func (x *Sample) GetBackendCount() uint32 {
 	if x != nil && x.BackendCount != nil {
 		return *x.BackendCount
+	}
+	return 0
+}
+
+func (x *Sample) GetFailedHandshakes() uint64 {
+	if x != nil {
+		return x.FailedHandshakes
 	}
 	return 0
 }
@@ -5478,8 +5496,10 @@ type Counts struct {
 	WithoutResponse uint64 `protobuf:"varint,261,opt,name=without_response,json=withoutResponse,proto3" json:"without_response,omitempty"`
 	// Requests served from the cache, and cacheable requests that went to a backend. Both are zero without a
 	// cache.
-	CacheHits     uint64 `protobuf:"varint,500,opt,name=cache_hits,json=cacheHits,proto3" json:"cache_hits,omitempty"`
-	CacheMisses   uint64 `protobuf:"varint,501,opt,name=cache_misses,json=cacheMisses,proto3" json:"cache_misses,omitempty"`
+	CacheHits   uint64 `protobuf:"varint,500,opt,name=cache_hits,json=cacheHits,proto3" json:"cache_hits,omitempty"`
+	CacheMisses uint64 `protobuf:"varint,501,opt,name=cache_misses,json=cacheMisses,proto3" json:"cache_misses,omitempty"`
+	// Unset from nodes before 0.5.0, and for the backends of a Sample.
+	Outcomes      *Outcomes `protobuf:"bytes,700,opt,name=outcomes,proto3" json:"outcomes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5584,6 +5604,148 @@ func (x *Counts) GetCacheMisses() uint64 {
 	return 0
 }
 
+func (x *Counts) GetOutcomes() *Outcomes {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+// Outcomes classifies requests as their clients see them. Failures are in Counts.
+type Outcomes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A status of 101, 2xx or 304, the gRPC status OK, a configured redirect, or an established TCP connection.
+	Successes uint64 `protobuf:"varint,1,opt,name=successes,proto3" json:"successes,omitempty"`
+	Redirects uint64 `protobuf:"varint,2,opt,name=redirects,proto3" json:"redirects,omitempty"`
+	// A 4xx status, an equivalent gRPC status, or a WebSocket that was not upgraded.
+	Rejected uint64 `protobuf:"varint,3,opt,name=rejected,proto3" json:"rejected,omitempty"`
+	// The client gave up after waiting for seconds.
+	Unanswered uint64 `protobuf:"varint,4,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
+	// The subset of successes that were TCP connections and ended without a reply.
+	Silent uint64 `protobuf:"varint,5,opt,name=silent,proto3" json:"silent,omitempty"`
+	// Failures and unanswered requests for paths that had succeeded, and requests that reached no backend.
+	KnownFailed uint64 `protobuf:"varint,6,opt,name=known_failed,json=knownFailed,proto3" json:"known_failed,omitempty"`
+	// Redirects and rejections for paths that had succeeded, and that do not alternate between the two.
+	KnownRejected uint64 `protobuf:"varint,7,opt,name=known_rejected,json=knownRejected,proto3" json:"known_rejected,omitempty"`
+	// The requests that are now waiting for a backend's response headers.
+	Waiting int64 `protobuf:"varint,8,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// The number of seconds with a success.
+	ActiveSeconds uint64 `protobuf:"varint,9,opt,name=active_seconds,json=activeSeconds,proto3" json:"active_seconds,omitempty"`
+	// The successes that came from a backend, by duration. Trailing zeros are omitted.
+	Buckets []uint64 `protobuf:"varint,10,rep,packed,name=buckets,proto3" json:"buckets,omitempty"`
+	// The redirects and rejections that an access rule or a rate limit has caused.
+	Denied        uint64 `protobuf:"varint,11,opt,name=denied,proto3" json:"denied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Outcomes) Reset() {
+	*x = Outcomes{}
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Outcomes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Outcomes) ProtoMessage() {}
+
+func (x *Outcomes) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
+func (*Outcomes) Descriptor() ([]byte, []int) {
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *Outcomes) GetSuccesses() uint64 {
+	if x != nil {
+		return x.Successes
+	}
+	return 0
+}
+
+func (x *Outcomes) GetRedirects() uint64 {
+	if x != nil {
+		return x.Redirects
+	}
+	return 0
+}
+
+func (x *Outcomes) GetRejected() uint64 {
+	if x != nil {
+		return x.Rejected
+	}
+	return 0
+}
+
+func (x *Outcomes) GetUnanswered() uint64 {
+	if x != nil {
+		return x.Unanswered
+	}
+	return 0
+}
+
+func (x *Outcomes) GetSilent() uint64 {
+	if x != nil {
+		return x.Silent
+	}
+	return 0
+}
+
+func (x *Outcomes) GetKnownFailed() uint64 {
+	if x != nil {
+		return x.KnownFailed
+	}
+	return 0
+}
+
+func (x *Outcomes) GetKnownRejected() uint64 {
+	if x != nil {
+		return x.KnownRejected
+	}
+	return 0
+}
+
+func (x *Outcomes) GetWaiting() int64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *Outcomes) GetActiveSeconds() uint64 {
+	if x != nil {
+		return x.ActiveSeconds
+	}
+	return 0
+}
+
+func (x *Outcomes) GetBuckets() []uint64 {
+	if x != nil {
+		return x.Buckets
+	}
+	return nil
+}
+
+func (x *Outcomes) GetDenied() uint64 {
+	if x != nil {
+		return x.Denied
+	}
+	return 0
+}
+
 // Drain starts or ends a drain, or just queries the load.
 type Drain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5596,7 +5758,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5608,7 +5770,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[65]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5621,7 +5783,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{65}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Drain) GetWhat() Drain_What {
@@ -5652,7 +5814,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5664,7 +5826,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[66]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5677,7 +5839,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{66}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Load) GetRequests() uint64 {
@@ -5715,7 +5877,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[67]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5727,7 +5889,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[67]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5740,7 +5902,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{67}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Forward) GetMethod() string {
@@ -6084,7 +6246,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x04rest\x18\x05 \x01(\v2\x1f.pyserve.fleet.v1.MovedRequestsR\x04rest\x12\x1c\n" +
 	"\tundecided\x18\x06 \x01(\x04R\tundecided\x12)\n" +
 	"\x10undecided_weight\x18\a \x01(\x04R\x0fundecidedWeight\x12\x10\n" +
-	"\x03off\x18\b \x01(\bR\x03off\"\xd9\x01\n" +
+	"\x03off\x18\b \x01(\bR\x03off\"\xf4\x01\n" +
 	"\rMovedRequests\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
@@ -6093,7 +6255,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x02to\x18\x05 \x01(\tR\x02to\x126\n" +
 	"\x06effect\x18\x06 \x01(\x0e2\x1e.pyserve.fleet.v1.ReplayEffectR\x06effect\x12\x14\n" +
 	"\x05count\x18\a \x01(\x04R\x05count\x12\x16\n" +
-	"\x06weight\x18\b \x01(\x04R\x06weight\"\xc0\x01\n" +
+	"\x06weight\x18\b \x01(\x04R\x06weight\x12\x19\n" +
+	"\aempties\x18\xbc\x05 \x01(\bR\aempties\"\xc0\x01\n" +
 	"\rFailureRecord\x129\n" +
 	"\arequest\x18\x01 \x01(\v2\x1f.pyserve.fleet.v1.FailedRequestR\arequest\x128\n" +
 	"\x06failed\x18\xe6\x01 \x03(\v2\x1f.pyserve.fleet.v1.FailedRequestR\x06failed\x12:\n" +
@@ -6148,7 +6311,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\n" +
 	"TakeSample\x12\x16\n" +
 	"\x06routes\x18\x01 \x01(\rR\x06routes\x12\x17\n" +
-	"\x06recent\x18\x84\x02 \x01(\bR\x06recent\"\xe2\x03\n" +
+	"\x06recent\x18\x84\x02 \x01(\bR\x06recent\"\x90\x04\n" +
 	"\x06Sample\x12)\n" +
 	"\x02at\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x02at\x12*\n" +
 	"\x04load\x18\x02 \x01(\v2\x16.pyserve.fleet.v1.LoadR\x04load\x12 \n" +
@@ -6161,7 +6324,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06bounds\x18\b \x03(\x01R\x06bounds\x12\x1b\n" +
 	"\brevision\x18\x84\x02 \x01(\x04R\brevision\x12<\n" +
 	"\bbackends\x18\xac\x02 \x03(\v2\x1f.pyserve.fleet.v1.BackendCountsR\bbackends\x12)\n" +
-	"\rbackend_count\x18\xad\x02 \x01(\rH\x00R\fbackendCount\x88\x01\x01B\x10\n" +
+	"\rbackend_count\x18\xad\x02 \x01(\rH\x00R\fbackendCount\x88\x01\x01\x12,\n" +
+	"\x11failed_handshakes\x18\xbc\x05 \x01(\x04R\x10failedHandshakesB\x10\n" +
 	"\x0e_backend_count\"U\n" +
 	"\vRouteCounts\x12\x14\n" +
 	"\x05route\x18\x01 \x01(\tR\x05route\x120\n" +
@@ -6174,7 +6338,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\aqueried\x18\x01 \x01(\v2\x18.pyserve.fleet.v1.CountsR\aqueried\x120\n" +
 	"\x06others\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06others\x12\x1f\n" +
 	"\vothers_open\x18\x03 \x01(\x04R\n" +
-	"othersOpen\"\xbf\x02\n" +
+	"othersOpen\"\xf8\x02\n" +
 	"\x06Counts\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12\x18\n" +
@@ -6186,8 +6350,24 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x10without_response\x18\x85\x02 \x01(\x04R\x0fwithoutResponse\x12\x1e\n" +
 	"\n" +
 	"cache_hits\x18\xf4\x03 \x01(\x04R\tcacheHits\x12\"\n" +
-	"\fcache_misses\x18\xf5\x03 \x01(\x04R\vcacheMissesB\v\n" +
-	"\t_failures\"\xb2\x01\n" +
+	"\fcache_misses\x18\xf5\x03 \x01(\x04R\vcacheMisses\x127\n" +
+	"\boutcomes\x18\xbc\x05 \x01(\v2\x1a.pyserve.fleet.v1.OutcomesR\boutcomesB\v\n" +
+	"\t_failures\"\xd7\x02\n" +
+	"\bOutcomes\x12\x1c\n" +
+	"\tsuccesses\x18\x01 \x01(\x04R\tsuccesses\x12\x1c\n" +
+	"\tredirects\x18\x02 \x01(\x04R\tredirects\x12\x1a\n" +
+	"\brejected\x18\x03 \x01(\x04R\brejected\x12\x1e\n" +
+	"\n" +
+	"unanswered\x18\x04 \x01(\x04R\n" +
+	"unanswered\x12\x16\n" +
+	"\x06silent\x18\x05 \x01(\x04R\x06silent\x12!\n" +
+	"\fknown_failed\x18\x06 \x01(\x04R\vknownFailed\x12%\n" +
+	"\x0eknown_rejected\x18\a \x01(\x04R\rknownRejected\x12\x18\n" +
+	"\awaiting\x18\b \x01(\x03R\awaiting\x12%\n" +
+	"\x0eactive_seconds\x18\t \x01(\x04R\ractiveSeconds\x12\x18\n" +
+	"\abuckets\x18\n" +
+	" \x03(\x04R\abuckets\x12\x16\n" +
+	"\x06denied\x18\v \x01(\x04R\x06denied\"\xb2\x01\n" +
 	"\x05Drain\x120\n" +
 	"\x04what\x18\x01 \x01(\x0e2\x1c.pyserve.fleet.v1.Drain.WhatR\x04what\x12-\n" +
 	"\x04over\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04over\"H\n" +
@@ -6255,7 +6435,7 @@ func file_pyserve_fleet_v1_fleet_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_fleet_v1_fleet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(BootstrapState)(0),           // 0: pyserve.fleet.v1.BootstrapState
 	(BackendState)(0),             // 1: pyserve.fleet.v1.BackendState
@@ -6326,21 +6506,22 @@ var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(*BackendCounts)(nil),         // 66: pyserve.fleet.v1.BackendCounts
 	(*EndpointTraffic)(nil),       // 67: pyserve.fleet.v1.EndpointTraffic
 	(*Counts)(nil),                // 68: pyserve.fleet.v1.Counts
-	(*Drain)(nil),                 // 69: pyserve.fleet.v1.Drain
-	(*Load)(nil),                  // 70: pyserve.fleet.v1.Load
-	(*Forward)(nil),               // 71: pyserve.fleet.v1.Forward
-	nil,                           // 72: pyserve.fleet.v1.Status.PurgedEntry
-	nil,                           // 73: pyserve.fleet.v1.UnreachablePools.LiveEntry
-	nil,                           // 74: pyserve.fleet.v1.UnreachablePools.PreparedEntry
-	(*EndpointUpdate)(nil),        // 75: pyserve.fleet.v1.EndpointUpdate
-	(*timestamppb.Timestamp)(nil), // 76: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 77: google.protobuf.Duration
-	(*KnownEndpoints)(nil),        // 78: pyserve.fleet.v1.KnownEndpoints
-	(*EndpointVersion)(nil),       // 79: pyserve.fleet.v1.EndpointVersion
-	(*DockerReport)(nil),          // 80: pyserve.fleet.v1.DockerReport
-	(*v1.MissingSite)(nil),        // 81: pyserve.site.v1.MissingSite
-	(*EndpointQuery)(nil),         // 82: pyserve.fleet.v1.EndpointQuery
-	(*EndpointProgress)(nil),      // 83: pyserve.fleet.v1.EndpointProgress
+	(*Outcomes)(nil),              // 69: pyserve.fleet.v1.Outcomes
+	(*Drain)(nil),                 // 70: pyserve.fleet.v1.Drain
+	(*Load)(nil),                  // 71: pyserve.fleet.v1.Load
+	(*Forward)(nil),               // 72: pyserve.fleet.v1.Forward
+	nil,                           // 73: pyserve.fleet.v1.Status.PurgedEntry
+	nil,                           // 74: pyserve.fleet.v1.UnreachablePools.LiveEntry
+	nil,                           // 75: pyserve.fleet.v1.UnreachablePools.PreparedEntry
+	(*EndpointUpdate)(nil),        // 76: pyserve.fleet.v1.EndpointUpdate
+	(*timestamppb.Timestamp)(nil), // 77: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 78: google.protobuf.Duration
+	(*KnownEndpoints)(nil),        // 79: pyserve.fleet.v1.KnownEndpoints
+	(*EndpointVersion)(nil),       // 80: pyserve.fleet.v1.EndpointVersion
+	(*DockerReport)(nil),          // 81: pyserve.fleet.v1.DockerReport
+	(*v1.MissingSite)(nil),        // 82: pyserve.site.v1.MissingSite
+	(*EndpointQuery)(nil),         // 83: pyserve.fleet.v1.EndpointQuery
+	(*EndpointProgress)(nil),      // 84: pyserve.fleet.v1.EndpointProgress
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	15,  // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
@@ -6365,17 +6546,17 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	30,  // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
 	28,  // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
 	25,  // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
-	75,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
+	76,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
 	18,  // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
 	19,  // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
 	20,  // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
-	76,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
-	76,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
-	76,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
-	77,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
+	77,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
+	77,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
+	77,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
+	78,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
 	32,  // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
 	32,  // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
-	78,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
+	79,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
 	20,  // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	20,  // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	32,  // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
@@ -6387,58 +6568,58 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	47,  // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
 	38,  // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
 	20,  // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	79,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
-	80,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	80,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	81,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
 	46,  // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
 	49,  // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	72,  // 48: pyserve.fleet.v1.Status.purged:type_name -> pyserve.fleet.v1.Status.PurgedEntry
-	81,  // 49: pyserve.fleet.v1.Status.missing_sites:type_name -> pyserve.site.v1.MissingSite
+	73,  // 48: pyserve.fleet.v1.Status.purged:type_name -> pyserve.fleet.v1.Status.PurgedEntry
+	82,  // 49: pyserve.fleet.v1.Status.missing_sites:type_name -> pyserve.site.v1.MissingSite
 	45,  // 50: pyserve.fleet.v1.Status.logins:type_name -> pyserve.fleet.v1.Login
 	1,   // 51: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	76,  // 52: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	77,  // 52: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
 	48,  // 53: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
 	1,   // 54: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	76,  // 55: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
-	76,  // 56: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
-	69,  // 57: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	77,  // 55: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
+	77,  // 56: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
+	70,  // 57: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
 	63,  // 58: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	82,  // 59: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	83,  // 59: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
 	32,  // 60: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
 	53,  // 61: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
 	51,  // 62: pyserve.fleet.v1.Question.probe:type_name -> pyserve.fleet.v1.PoolProbe
 	32,  // 63: pyserve.fleet.v1.PoolProbe.release:type_name -> pyserve.fleet.v1.Release
-	73,  // 64: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
-	74,  // 65: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
-	71,  // 66: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	74,  // 64: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
+	75,  // 65: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
+	72,  // 66: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
 	47,  // 67: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	70,  // 68: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	71,  // 68: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
 	64,  // 69: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
 	60,  // 70: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	83,  // 71: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	84,  // 71: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
 	67,  // 72: pyserve.fleet.v1.Answer.endpoint_traffic:type_name -> pyserve.fleet.v1.EndpointTraffic
 	57,  // 73: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
 	55,  // 74: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
 	52,  // 75: pyserve.fleet.v1.Answer.unreachable:type_name -> pyserve.fleet.v1.UnreachablePools
-	77,  // 76: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	78,  // 76: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
 	56,  // 77: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
 	56,  // 78: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
 	2,   // 79: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
 	58,  // 80: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
 	58,  // 81: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
 	58,  // 82: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	76,  // 83: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	77,  // 84: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	77,  // 83: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	78,  // 84: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
 	59,  // 85: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	77,  // 86: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	78,  // 86: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
 	61,  // 87: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
 	47,  // 88: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
 	47,  // 89: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
 	62,  // 90: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	76,  // 91: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	76,  // 92: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	77,  // 93: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	77,  // 94: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	70,  // 95: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	77,  // 91: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	77,  // 92: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	78,  // 93: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	78,  // 94: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	71,  // 95: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
 	68,  // 96: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
 	65,  // 97: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
 	66,  // 98: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
@@ -6447,25 +6628,26 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	66,  // 101: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
 	68,  // 102: pyserve.fleet.v1.EndpointTraffic.queried:type_name -> pyserve.fleet.v1.Counts
 	68,  // 103: pyserve.fleet.v1.EndpointTraffic.others:type_name -> pyserve.fleet.v1.Counts
-	3,   // 104: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	77,  // 105: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	6,   // 106: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	8,   // 107: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	10,  // 108: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	16,  // 109: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	13,  // 110: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	4,   // 111: pyserve.fleet.v1.Fleet.CheckNode:input_type -> pyserve.fleet.v1.CheckNodeRequest
-	7,   // 112: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	9,   // 113: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	11,  // 114: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	17,  // 115: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	14,  // 116: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	5,   // 117: pyserve.fleet.v1.Fleet.CheckNode:output_type -> pyserve.fleet.v1.CheckNodeResponse
-	112, // [112:118] is the sub-list for method output_type
-	106, // [106:112] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	69,  // 104: pyserve.fleet.v1.Counts.outcomes:type_name -> pyserve.fleet.v1.Outcomes
+	3,   // 105: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	78,  // 106: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	6,   // 107: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	8,   // 108: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	10,  // 109: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	16,  // 110: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	13,  // 111: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	4,   // 112: pyserve.fleet.v1.Fleet.CheckNode:input_type -> pyserve.fleet.v1.CheckNodeRequest
+	7,   // 113: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	9,   // 114: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	11,  // 115: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	17,  // 116: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	14,  // 117: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	5,   // 118: pyserve.fleet.v1.Fleet.CheckNode:output_type -> pyserve.fleet.v1.CheckNodeResponse
+	113, // [113:119] is the sub-list for method output_type
+	107, // [107:113] is the sub-list for method input_type
+	107, // [107:107] is the sub-list for extension type_name
+	107, // [107:107] is the sub-list for extension extendee
+	0,   // [0:107] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }
@@ -6506,7 +6688,7 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_fleet_v1_fleet_proto_rawDesc), len(file_pyserve_fleet_v1_fleet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   71,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

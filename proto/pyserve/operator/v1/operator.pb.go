@@ -556,9 +556,14 @@ type RolloutStatus struct {
 	// Set if the state describes the watch of the safe strategy, which follows the waves.
 	Watch bool `protobuf:"varint,600,opt,name=watch,proto3" json:"watch,omitempty"`
 	// The route on which the watch found a regression, if any.
-	Route         string `protobuf:"bytes,601,opt,name=route,proto3" json:"route,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Route string `protobuf:"bytes,601,opt,name=route,proto3" json:"route,omitempty"`
+	// Set if the watch has ended with too little traffic. Until then, a route that fails is still rolled back.
+	UnprovenUntil *timestamppb.Timestamp `protobuf:"bytes,700,opt,name=unproven_until,json=unprovenUntil,proto3" json:"unproven_until,omitempty"`
+	// The routes on which a changed access rule or rate limit rejects nearly all requests, and since when.
+	LockedOut      []string               `protobuf:"bytes,701,rep,name=locked_out,json=lockedOut,proto3" json:"locked_out,omitempty"`
+	LockedOutSince *timestamppb.Timestamp `protobuf:"bytes,702,opt,name=locked_out_since,json=lockedOutSince,proto3" json:"locked_out_since,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RolloutStatus) Reset() {
@@ -659,6 +664,27 @@ func (x *RolloutStatus) GetRoute() string {
 		return x.Route
 	}
 	return ""
+}
+
+func (x *RolloutStatus) GetUnprovenUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UnprovenUntil
+	}
+	return nil
+}
+
+func (x *RolloutStatus) GetLockedOut() []string {
+	if x != nil {
+		return x.LockedOut
+	}
+	return nil
+}
+
+func (x *RolloutStatus) GetLockedOutSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LockedOutSince
+	}
+	return nil
 }
 
 type GetRolloutRequest struct {
@@ -6315,7 +6341,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x06replay\x18\xf0\x01 \x01(\bR\x06replay\x12 \n" +
 	"\vaccept_harm\x18\xd8\x04 \x01(\bR\n" +
 	"acceptHarm\x12-\n" +
-	"\x12no_backend_contact\x18\xd9\x04 \x01(\bR\x10noBackendContact\"\xea\x01\n" +
+	"\x12no_backend_contact\x18\xd9\x04 \x01(\bR\x10noBackendContact\"\x95\x03\n" +
 	"\rRolloutStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x12\n" +
@@ -6326,7 +6352,11 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x13\n" +
 	"\x04team\x18\x9c\x04 \x01(\tR\x04team\x12\x15\n" +
 	"\x05watch\x18\xd8\x04 \x01(\bR\x05watch\x12\x15\n" +
-	"\x05route\x18\xd9\x04 \x01(\tR\x05route\"\x13\n" +
+	"\x05route\x18\xd9\x04 \x01(\tR\x05route\x12B\n" +
+	"\x0eunproven_until\x18\xbc\x05 \x01(\v2\x1a.google.protobuf.TimestampR\runprovenUntil\x12\x1e\n" +
+	"\n" +
+	"locked_out\x18\xbd\x05 \x03(\tR\tlockedOut\x12E\n" +
+	"\x10locked_out_since\x18\xbe\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0elockedOutSince\"\x13\n" +
 	"\x11GetRolloutRequest\"x\n" +
 	"\x12GetRolloutResponse\x12<\n" +
 	"\arollout\x18\x01 \x01(\v2\".pyserve.operator.v1.RolloutStatusR\arollout\x12$\n" +
@@ -6915,8 +6945,8 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	nil,                               // 98: pyserve.operator.v1.BackendSummary.NodesEntry
 	nil,                               // 99: pyserve.operator.v1.EndpointSummary.NodesEntry
 	(*durationpb.Duration)(nil),       // 100: google.protobuf.Duration
-	(*v1.Replay)(nil),                 // 101: pyserve.fleet.v1.Replay
-	(*timestamppb.Timestamp)(nil),     // 102: google.protobuf.Timestamp
+	(*timestamppb.Timestamp)(nil),     // 101: google.protobuf.Timestamp
+	(*v1.Replay)(nil),                 // 102: pyserve.fleet.v1.Replay
 	(*v1.StaleName)(nil),              // 103: pyserve.fleet.v1.StaleName
 	(*StaleSource)(nil),               // 104: pyserve.operator.v1.StaleSource
 	(*v1.ListenerStatus)(nil),         // 105: pyserve.fleet.v1.ListenerStatus
@@ -6954,179 +6984,181 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	100, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
 	0,   // 1: pyserve.operator.v1.ApplyOptions.strategy:type_name -> pyserve.operator.v1.RolloutStrategy
-	7,   // 2: pyserve.operator.v1.GetRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
-	1,   // 3: pyserve.operator.v1.ChangeRolloutRequest.action:type_name -> pyserve.operator.v1.RolloutAction
-	7,   // 4: pyserve.operator.v1.ChangeRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
-	6,   // 5: pyserve.operator.v1.ApplyRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	5,   // 6: pyserve.operator.v1.ApplyRequest.part:type_name -> pyserve.operator.v1.FilePart
-	18,  // 7: pyserve.operator.v1.ApplyEvent.problem:type_name -> pyserve.operator.v1.Problem
-	20,  // 8: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
-	21,  // 9: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
-	22,  // 10: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
-	7,   // 11: pyserve.operator.v1.ApplyEvent.rollout:type_name -> pyserve.operator.v1.RolloutStatus
-	14,  // 12: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
-	101, // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
-	17,  // 14: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
-	15,  // 15: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
-	16,  // 16: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
-	19,  // 17: pyserve.operator.v1.Problem.opens:type_name -> pyserve.operator.v1.Opening
-	2,   // 18: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
-	3,   // 19: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
-	4,   // 20: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
-	5,   // 21: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
-	18,  // 22: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
-	20,  // 23: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
-	20,  // 24: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
-	29,  // 25: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
-	102, // 26: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
-	102, // 27: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
-	21,  // 28: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
-	22,  // 29: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
-	103, // 30: pyserve.operator.v1.GetStatusResponse.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	36,  // 31: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
-	104, // 32: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
-	102, // 33: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	105, // 34: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	41,  // 35: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
-	44,  // 36: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
-	102, // 37: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
-	98,  // 38: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
-	45,  // 39: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
-	102, // 40: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
-	99,  // 41: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
-	50,  // 42: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
-	102, // 43: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
-	53,  // 44: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
-	59,  // 45: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
-	58,  // 46: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
-	59,  // 47: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
-	102, // 48: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
-	6,   // 49: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	63,  // 50: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
-	64,  // 51: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
-	67,  // 52: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
-	67,  // 53: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
-	106, // 54: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
-	70,  // 55: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
-	107, // 56: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
-	100, // 57: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
-	100, // 58: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
-	108, // 59: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
-	81,  // 60: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
-	102, // 61: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
-	86,  // 62: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	86,  // 63: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	86,  // 64: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	109, // 65: pyserve.operator.v1.DeployEvent.deploy:type_name -> pyserve.operator.v1.DeploySummary
-	87,  // 66: pyserve.operator.v1.DeployEvent.change:type_name -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 67: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	100, // 68: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
-	86,  // 69: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	102, // 70: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
-	86,  // 71: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	110, // 72: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
-	106, // 73: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
-	12,  // 74: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
-	23,  // 75: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
-	30,  // 76: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
-	32,  // 77: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
-	34,  // 78: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	34,  // 79: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	111, // 80: pyserve.operator.v1.Operator.ListProblems:input_type -> pyserve.operator.v1.ListProblemsRequest
-	37,  // 81: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
-	39,  // 82: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
-	42,  // 83: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
-	46,  // 84: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	48,  // 85: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
-	51,  // 86: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	54,  // 87: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	56,  // 88: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	25,  // 89: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	27,  // 90: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	60,  // 91: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	61,  // 92: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	75,  // 93: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	96,  // 94: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	65,  // 95: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	68,  // 96: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	112, // 97: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
-	113, // 98: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
-	114, // 99: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
-	71,  // 100: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	73,  // 101: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	82,  // 102: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	84,  // 103: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	115, // 104: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
-	116, // 105: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
-	117, // 106: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
-	118, // 107: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
-	119, // 108: pyserve.operator.v1.Operator.Deploy:input_type -> pyserve.operator.v1.DeployRequest
-	120, // 109: pyserve.operator.v1.Operator.ListDeploys:input_type -> pyserve.operator.v1.ListDeploysRequest
-	90,  // 110: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	92,  // 111: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	121, // 112: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
-	94,  // 113: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	77,  // 114: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	122, // 115: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
-	123, // 116: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
-	124, // 117: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
-	125, // 118: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
-	8,   // 119: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 120: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	79,  // 121: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 122: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	24,  // 123: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	31,  // 124: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
-	33,  // 125: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
-	35,  // 126: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	35,  // 127: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	126, // 128: pyserve.operator.v1.Operator.ListProblems:output_type -> pyserve.operator.v1.ListProblemsResponse
-	38,  // 129: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	40,  // 130: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	43,  // 131: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	47,  // 132: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	49,  // 133: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	52,  // 134: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	55,  // 135: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	57,  // 136: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	26,  // 137: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	28,  // 138: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 139: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	62,  // 140: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	76,  // 141: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	97,  // 142: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	66,  // 143: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	69,  // 144: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	127, // 145: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
-	128, // 146: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
-	129, // 147: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
-	72,  // 148: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	74,  // 149: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	83,  // 150: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	85,  // 151: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	130, // 152: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	87,  // 153: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	87,  // 154: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	87,  // 155: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	88,  // 156: pyserve.operator.v1.Operator.Deploy:output_type -> pyserve.operator.v1.DeployEvent
-	131, // 157: pyserve.operator.v1.Operator.ListDeploys:output_type -> pyserve.operator.v1.ListDeploysResponse
-	91,  // 158: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	93,  // 159: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	89,  // 160: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
-	95,  // 161: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	78,  // 162: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	132, // 163: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
-	133, // 164: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
-	134, // 165: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
-	135, // 166: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
-	9,   // 167: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 168: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	80,  // 169: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	122, // [122:170] is the sub-list for method output_type
-	74,  // [74:122] is the sub-list for method input_type
-	74,  // [74:74] is the sub-list for extension type_name
-	74,  // [74:74] is the sub-list for extension extendee
-	0,   // [0:74] is the sub-list for field type_name
+	101, // 2: pyserve.operator.v1.RolloutStatus.unproven_until:type_name -> google.protobuf.Timestamp
+	101, // 3: pyserve.operator.v1.RolloutStatus.locked_out_since:type_name -> google.protobuf.Timestamp
+	7,   // 4: pyserve.operator.v1.GetRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
+	1,   // 5: pyserve.operator.v1.ChangeRolloutRequest.action:type_name -> pyserve.operator.v1.RolloutAction
+	7,   // 6: pyserve.operator.v1.ChangeRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
+	6,   // 7: pyserve.operator.v1.ApplyRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
+	5,   // 8: pyserve.operator.v1.ApplyRequest.part:type_name -> pyserve.operator.v1.FilePart
+	18,  // 9: pyserve.operator.v1.ApplyEvent.problem:type_name -> pyserve.operator.v1.Problem
+	20,  // 10: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
+	21,  // 11: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
+	22,  // 12: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
+	7,   // 13: pyserve.operator.v1.ApplyEvent.rollout:type_name -> pyserve.operator.v1.RolloutStatus
+	14,  // 14: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
+	102, // 15: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
+	17,  // 16: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
+	15,  // 17: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
+	16,  // 18: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
+	19,  // 19: pyserve.operator.v1.Problem.opens:type_name -> pyserve.operator.v1.Opening
+	2,   // 20: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
+	3,   // 21: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
+	4,   // 22: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
+	5,   // 23: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
+	18,  // 24: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
+	20,  // 25: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
+	20,  // 26: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
+	29,  // 27: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
+	101, // 28: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
+	101, // 29: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
+	21,  // 30: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
+	22,  // 31: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
+	103, // 32: pyserve.operator.v1.GetStatusResponse.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	36,  // 33: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
+	104, // 34: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
+	101, // 35: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	105, // 36: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	41,  // 37: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
+	44,  // 38: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
+	101, // 39: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
+	98,  // 40: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
+	45,  // 41: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
+	101, // 42: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
+	99,  // 43: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
+	50,  // 44: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
+	101, // 45: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
+	53,  // 46: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
+	59,  // 47: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
+	58,  // 48: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
+	59,  // 49: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
+	101, // 50: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
+	6,   // 51: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
+	63,  // 52: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
+	64,  // 53: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
+	67,  // 54: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
+	67,  // 55: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
+	106, // 56: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
+	70,  // 57: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
+	107, // 58: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
+	100, // 59: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
+	100, // 60: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
+	108, // 61: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
+	81,  // 62: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
+	101, // 63: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
+	86,  // 64: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	86,  // 65: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	86,  // 66: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	109, // 67: pyserve.operator.v1.DeployEvent.deploy:type_name -> pyserve.operator.v1.DeploySummary
+	87,  // 68: pyserve.operator.v1.DeployEvent.change:type_name -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 69: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	100, // 70: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
+	86,  // 71: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	101, // 72: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
+	86,  // 73: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	110, // 74: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
+	106, // 75: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
+	12,  // 76: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
+	23,  // 77: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
+	30,  // 78: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
+	32,  // 79: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
+	34,  // 80: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	34,  // 81: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	111, // 82: pyserve.operator.v1.Operator.ListProblems:input_type -> pyserve.operator.v1.ListProblemsRequest
+	37,  // 83: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
+	39,  // 84: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
+	42,  // 85: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
+	46,  // 86: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
+	48,  // 87: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
+	51,  // 88: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	54,  // 89: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	56,  // 90: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	25,  // 91: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	27,  // 92: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	60,  // 93: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	61,  // 94: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	75,  // 95: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	96,  // 96: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	65,  // 97: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	68,  // 98: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	112, // 99: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
+	113, // 100: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
+	114, // 101: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
+	71,  // 102: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	73,  // 103: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	82,  // 104: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	84,  // 105: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	115, // 106: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
+	116, // 107: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
+	117, // 108: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
+	118, // 109: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
+	119, // 110: pyserve.operator.v1.Operator.Deploy:input_type -> pyserve.operator.v1.DeployRequest
+	120, // 111: pyserve.operator.v1.Operator.ListDeploys:input_type -> pyserve.operator.v1.ListDeploysRequest
+	90,  // 112: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	92,  // 113: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	121, // 114: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
+	94,  // 115: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	77,  // 116: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	122, // 117: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
+	123, // 118: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
+	124, // 119: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
+	125, // 120: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
+	8,   // 121: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 122: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	79,  // 123: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 124: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	24,  // 125: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	31,  // 126: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	33,  // 127: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	35,  // 128: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	35,  // 129: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	126, // 130: pyserve.operator.v1.Operator.ListProblems:output_type -> pyserve.operator.v1.ListProblemsResponse
+	38,  // 131: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	40,  // 132: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	43,  // 133: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	47,  // 134: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	49,  // 135: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	52,  // 136: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	55,  // 137: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	57,  // 138: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	26,  // 139: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	28,  // 140: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 141: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	62,  // 142: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	76,  // 143: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	97,  // 144: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	66,  // 145: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	69,  // 146: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	127, // 147: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
+	128, // 148: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
+	129, // 149: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
+	72,  // 150: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	74,  // 151: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	83,  // 152: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	85,  // 153: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	130, // 154: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	87,  // 155: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	87,  // 156: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	87,  // 157: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	88,  // 158: pyserve.operator.v1.Operator.Deploy:output_type -> pyserve.operator.v1.DeployEvent
+	131, // 159: pyserve.operator.v1.Operator.ListDeploys:output_type -> pyserve.operator.v1.ListDeploysResponse
+	91,  // 160: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	93,  // 161: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	89,  // 162: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
+	95,  // 163: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	78,  // 164: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	132, // 165: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
+	133, // 166: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
+	134, // 167: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
+	135, // 168: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
+	9,   // 169: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 170: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	80,  // 171: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	124, // [124:172] is the sub-list for method output_type
+	76,  // [76:124] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_operator_proto_init() }

@@ -30,11 +30,13 @@ type Rates struct {
 	// Responses with a status of 400 to 499.
 	Refused float32 `protobuf:"fixed32,3,opt,name=refused,proto3" json:"refused,omitempty"`
 	// Latency percentiles from the nodes' merged histograms. Unset without requests.
-	P50Ms         *float32 `protobuf:"fixed32,4,opt,name=p50_ms,json=p50Ms,proto3,oneof" json:"p50_ms,omitempty"`
-	P95Ms         *float32 `protobuf:"fixed32,5,opt,name=p95_ms,json=p95Ms,proto3,oneof" json:"p95_ms,omitempty"`
-	P99Ms         *float32 `protobuf:"fixed32,6,opt,name=p99_ms,json=p99Ms,proto3,oneof" json:"p99_ms,omitempty"`
-	CacheHits     float32  `protobuf:"fixed32,7,opt,name=cache_hits,json=cacheHits,proto3" json:"cache_hits,omitempty"`
-	CacheMisses   float32  `protobuf:"fixed32,8,opt,name=cache_misses,json=cacheMisses,proto3" json:"cache_misses,omitempty"`
+	P50Ms       *float32 `protobuf:"fixed32,4,opt,name=p50_ms,json=p50Ms,proto3,oneof" json:"p50_ms,omitempty"`
+	P95Ms       *float32 `protobuf:"fixed32,5,opt,name=p95_ms,json=p95Ms,proto3,oneof" json:"p95_ms,omitempty"`
+	P99Ms       *float32 `protobuf:"fixed32,6,opt,name=p99_ms,json=p99Ms,proto3,oneof" json:"p99_ms,omitempty"`
+	CacheHits   float32  `protobuf:"fixed32,7,opt,name=cache_hits,json=cacheHits,proto3" json:"cache_hits,omitempty"`
+	CacheMisses float32  `protobuf:"fixed32,8,opt,name=cache_misses,json=cacheMisses,proto3" json:"cache_misses,omitempty"`
+	// Redirects other than those that a route is configured to send.
+	Redirects     float32 `protobuf:"fixed32,9,opt,name=redirects,proto3" json:"redirects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -121,6 +123,13 @@ func (x *Rates) GetCacheHits() float32 {
 func (x *Rates) GetCacheMisses() float32 {
 	if x != nil {
 		return x.CacheMisses
+	}
+	return 0
+}
+
+func (x *Rates) GetRedirects() float32 {
+	if x != nil {
+		return x.Redirects
 	}
 	return 0
 }
@@ -652,7 +661,7 @@ var File_pyserve_operator_v1_traffic_proto protoreflect.FileDescriptor
 
 const file_pyserve_operator_v1_traffic_proto_rawDesc = "" +
 	"\n" +
-	"!pyserve/operator/v1/traffic.proto\x12\x13pyserve.operator.v1\"\x8c\x02\n" +
+	"!pyserve/operator/v1/traffic.proto\x12\x13pyserve.operator.v1\"\xaa\x02\n" +
 	"\x05Rates\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x02R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x02R\x06errors\x12\x18\n" +
@@ -662,7 +671,8 @@ const file_pyserve_operator_v1_traffic_proto_rawDesc = "" +
 	"\x06p99_ms\x18\x06 \x01(\x02H\x02R\x05p99Ms\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"cache_hits\x18\a \x01(\x02R\tcacheHits\x12!\n" +
-	"\fcache_misses\x18\b \x01(\x02R\vcacheMissesB\t\n" +
+	"\fcache_misses\x18\b \x01(\x02R\vcacheMisses\x12\x1c\n" +
+	"\tredirects\x18\t \x01(\x02R\tredirectsB\t\n" +
 	"\a_p50_msB\t\n" +
 	"\a_p95_msB\t\n" +
 	"\a_p99_ms\"\x13\n" +

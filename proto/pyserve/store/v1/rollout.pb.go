@@ -122,8 +122,10 @@ type Rollout struct {
 	Accepted []string `protobuf:"bytes,15,rep,name=accepted,proto3" json:"accepted,omitempty"`
 	// The revision adds a rate limit or an access rule, so its 4xx responses may be intended.
 	RejectsClients bool `protobuf:"varint,16,opt,name=rejects_clients,json=rejectsClients,proto3" json:"rejects_clients,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// A watch follows, which judges latency after a warm-up.
+	Watched       bool `protobuf:"varint,17,opt,name=watched,proto3" json:"watched,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Rollout) Reset() {
@@ -268,6 +270,13 @@ func (x *Rollout) GetRejectsClients() bool {
 	return false
 }
 
+func (x *Rollout) GetWatched() bool {
+	if x != nil {
+		return x.Watched
+	}
+	return false
+}
+
 // Watch is an owner's latest watch. It is stored before its revision, begins when that becomes active, and is kept
 // after it ends.
 type Watch struct {
@@ -290,9 +299,28 @@ type Watch struct {
 	// As in Rollout.
 	Accepted []string `protobuf:"bytes,12,rep,name=accepted,proto3" json:"accepted,omitempty"`
 	// The routes that take over requests, each with the route from which it takes the most.
-	Predecessors  map[string]string `protobuf:"bytes,13,rep,name=predecessors,proto3" json:"predecessors,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Predecessors map[string]string `protobuf:"bytes,13,rep,name=predecessors,proto3" json:"predecessors,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The revisions after parent whose unfinished watches this one continues, oldest first.
+	Inherited []uint64 `protobuf:"varint,14,rep,packed,name=inherited,proto3" json:"inherited,omitempty"`
+	// The watch that this one has replaced, without baselines. It resumes if revision never becomes active.
+	Replaced *Watch `protobuf:"bytes,15,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// The changed routes that had no healthy backend before.
+	Unhealthy []string `protobuf:"bytes,16,rep,name=unhealthy,proto3" json:"unhealthy,omitempty"`
+	// The deadline for unproven and restricted. Unset once the revision is proven or the time has passed.
+	UnprovenUntil *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=unproven_until,json=unprovenUntil,proto3" json:"unproven_until,omitempty"`
+	// The changed routes without a success, once the state is done.
+	Unproven []string `protobuf:"bytes,18,rep,name=unproven,proto3" json:"unproven,omitempty"`
+	// The unproven routes of the owner's earlier revisions, with their deadlines.
+	Earlier map[string]*timestamppb.Timestamp `protobuf:"bytes,19,rep,name=earlier,proto3" json:"earlier,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The routes that had successes, and whose access rules or rate limits may now lock their clients out.
+	Restricted []string `protobuf:"bytes,20,rep,name=restricted,proto3" json:"restricted,omitempty"`
+	// The subset of restricted that does so, and since when.
+	LockedOut      []string               `protobuf:"bytes,21,rep,name=locked_out,json=lockedOut,proto3" json:"locked_out,omitempty"`
+	LockedOutSince *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=locked_out_since,json=lockedOutSince,proto3" json:"locked_out_since,omitempty"`
+	// The owner's latest revision when the state became regressed, if that is not revision.
+	RegressedUnder uint64 `protobuf:"varint,23,opt,name=regressed_under,json=regressedUnder,proto3" json:"regressed_under,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Watch) Reset() {
@@ -416,6 +444,130 @@ func (x *Watch) GetPredecessors() map[string]string {
 	return nil
 }
 
+func (x *Watch) GetInherited() []uint64 {
+	if x != nil {
+		return x.Inherited
+	}
+	return nil
+}
+
+func (x *Watch) GetReplaced() *Watch {
+	if x != nil {
+		return x.Replaced
+	}
+	return nil
+}
+
+func (x *Watch) GetUnhealthy() []string {
+	if x != nil {
+		return x.Unhealthy
+	}
+	return nil
+}
+
+func (x *Watch) GetUnprovenUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UnprovenUntil
+	}
+	return nil
+}
+
+func (x *Watch) GetUnproven() []string {
+	if x != nil {
+		return x.Unproven
+	}
+	return nil
+}
+
+func (x *Watch) GetEarlier() map[string]*timestamppb.Timestamp {
+	if x != nil {
+		return x.Earlier
+	}
+	return nil
+}
+
+func (x *Watch) GetRestricted() []string {
+	if x != nil {
+		return x.Restricted
+	}
+	return nil
+}
+
+func (x *Watch) GetLockedOut() []string {
+	if x != nil {
+		return x.LockedOut
+	}
+	return nil
+}
+
+func (x *Watch) GetLockedOutSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LockedOutSince
+	}
+	return nil
+}
+
+func (x *Watch) GetRegressedUnder() uint64 {
+	if x != nil {
+		return x.RegressedUnder
+	}
+	return 0
+}
+
+// RouteUse records which routes have had successful requests recently.
+type RouteUse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By route, in Unix seconds: the time of the last success, and the last time at which there were many.
+	Used          map[string]int64 `protobuf:"bytes,1,rep,name=used,proto3" json:"used,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Busy          map[string]int64 `protobuf:"bytes,2,rep,name=busy,proto3" json:"busy,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteUse) Reset() {
+	*x = RouteUse{}
+	mi := &file_pyserve_store_v1_rollout_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteUse) ProtoMessage() {}
+
+func (x *RouteUse) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_store_v1_rollout_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteUse.ProtoReflect.Descriptor instead.
+func (*RouteUse) Descriptor() ([]byte, []int) {
+	return file_pyserve_store_v1_rollout_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RouteUse) GetUsed() map[string]int64 {
+	if x != nil {
+		return x.Used
+	}
+	return nil
+}
+
+func (x *RouteUse) GetBusy() map[string]int64 {
+	if x != nil {
+		return x.Busy
+	}
+	return nil
+}
+
 type Baseline struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Route         string                 `protobuf:"bytes,1,opt,name=route,proto3" json:"route,omitempty"`
@@ -427,7 +579,7 @@ type Baseline struct {
 
 func (x *Baseline) Reset() {
 	*x = Baseline{}
-	mi := &file_pyserve_store_v1_rollout_proto_msgTypes[2]
+	mi := &file_pyserve_store_v1_rollout_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +591,7 @@ func (x *Baseline) String() string {
 func (*Baseline) ProtoMessage() {}
 
 func (x *Baseline) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_store_v1_rollout_proto_msgTypes[2]
+	mi := &file_pyserve_store_v1_rollout_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +604,7 @@ func (x *Baseline) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Baseline.ProtoReflect.Descriptor instead.
 func (*Baseline) Descriptor() ([]byte, []int) {
-	return file_pyserve_store_v1_rollout_proto_rawDescGZIP(), []int{2}
+	return file_pyserve_store_v1_rollout_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Baseline) GetRoute() string {
@@ -480,7 +632,7 @@ var File_pyserve_store_v1_rollout_proto protoreflect.FileDescriptor
 
 const file_pyserve_store_v1_rollout_proto_rawDesc = "" +
 	"\n" +
-	"\x1epyserve/store/v1/rollout.proto\x12\x10pyserve.store.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\"pyserve/resource/v1/resource.proto\x1a\x1cpyserve/store/v1/store.proto\"\xbf\x04\n" +
+	"\x1epyserve/store/v1/rollout.proto\x12\x10pyserve.store.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\"pyserve/resource/v1/resource.proto\x1a\x1cpyserve/store/v1/store.proto\"\xd9\x04\n" +
 	"\aRollout\x126\n" +
 	"\brevision\x18\x01 \x01(\v2\x1a.pyserve.store.v1.RevisionR\brevision\x12\x16\n" +
 	"\x06staged\x18\x02 \x01(\fR\x06staged\x12\x1d\n" +
@@ -503,7 +655,8 @@ const file_pyserve_store_v1_rollout_proto_rawDesc = "" +
 	"\n" +
 	"aborted_by\x18\x0e \x01(\fR\tabortedBy\x12\x1a\n" +
 	"\baccepted\x18\x0f \x03(\tR\baccepted\x12'\n" +
-	"\x0frejects_clients\x18\x10 \x01(\bR\x0erejectsClients\"\xa8\x04\n" +
+	"\x0frejects_clients\x18\x10 \x01(\bR\x0erejectsClients\x12\x18\n" +
+	"\awatched\x18\x11 \x01(\bR\awatched\"\xbe\b\n" +
 	"\x05Watch\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\fR\x06digest\x12\x16\n" +
@@ -520,10 +673,35 @@ const file_pyserve_store_v1_rollout_proto_rawDesc = "" +
 	" \x01(\tR\x05route\x128\n" +
 	"\tbaselines\x18\v \x03(\v2\x1a.pyserve.store.v1.BaselineR\tbaselines\x12\x1a\n" +
 	"\baccepted\x18\f \x03(\tR\baccepted\x12M\n" +
-	"\fpredecessors\x18\r \x03(\v2).pyserve.store.v1.Watch.PredecessorsEntryR\fpredecessors\x1a?\n" +
+	"\fpredecessors\x18\r \x03(\v2).pyserve.store.v1.Watch.PredecessorsEntryR\fpredecessors\x12\x1c\n" +
+	"\tinherited\x18\x0e \x03(\x04R\tinherited\x123\n" +
+	"\breplaced\x18\x0f \x01(\v2\x17.pyserve.store.v1.WatchR\breplaced\x12\x1c\n" +
+	"\tunhealthy\x18\x10 \x03(\tR\tunhealthy\x12A\n" +
+	"\x0eunproven_until\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\runprovenUntil\x12\x1a\n" +
+	"\bunproven\x18\x12 \x03(\tR\bunproven\x12>\n" +
+	"\aearlier\x18\x13 \x03(\v2$.pyserve.store.v1.Watch.EarlierEntryR\aearlier\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x14 \x03(\tR\n" +
+	"restricted\x12\x1d\n" +
+	"\n" +
+	"locked_out\x18\x15 \x03(\tR\tlockedOut\x12D\n" +
+	"\x10locked_out_since\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x0elockedOutSince\x12'\n" +
+	"\x0fregressed_under\x18\x17 \x01(\x04R\x0eregressedUnder\x1a?\n" +
 	"\x11PredecessorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"l\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aV\n" +
+	"\fEarlierEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\xf0\x01\n" +
+	"\bRouteUse\x128\n" +
+	"\x04used\x18\x01 \x03(\v2$.pyserve.store.v1.RouteUse.UsedEntryR\x04used\x128\n" +
+	"\x04busy\x18\x02 \x03(\v2$.pyserve.store.v1.RouteUse.BusyEntryR\x04busy\x1a7\n" +
+	"\tUsedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1a7\n" +
+	"\tBusyEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"l\n" +
 	"\bBaseline\x12\x14\n" +
 	"\x05route\x18\x01 \x01(\tR\x05route\x120\n" +
 	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\x12\x18\n" +
@@ -550,34 +728,45 @@ func file_pyserve_store_v1_rollout_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_store_v1_rollout_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pyserve_store_v1_rollout_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_pyserve_store_v1_rollout_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_pyserve_store_v1_rollout_proto_goTypes = []any{
 	(RolloutState)(0),             // 0: pyserve.store.v1.RolloutState
 	(*Rollout)(nil),               // 1: pyserve.store.v1.Rollout
 	(*Watch)(nil),                 // 2: pyserve.store.v1.Watch
-	(*Baseline)(nil),              // 3: pyserve.store.v1.Baseline
-	nil,                           // 4: pyserve.store.v1.Watch.PredecessorsEntry
-	(*Revision)(nil),              // 5: pyserve.store.v1.Revision
-	(*v1.Rollout)(nil),            // 6: pyserve.resource.v1.Rollout
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
-	(*v11.Counts)(nil),            // 9: pyserve.fleet.v1.Counts
+	(*RouteUse)(nil),              // 3: pyserve.store.v1.RouteUse
+	(*Baseline)(nil),              // 4: pyserve.store.v1.Baseline
+	nil,                           // 5: pyserve.store.v1.Watch.PredecessorsEntry
+	nil,                           // 6: pyserve.store.v1.Watch.EarlierEntry
+	nil,                           // 7: pyserve.store.v1.RouteUse.UsedEntry
+	nil,                           // 8: pyserve.store.v1.RouteUse.BusyEntry
+	(*Revision)(nil),              // 9: pyserve.store.v1.Revision
+	(*v1.Rollout)(nil),            // 10: pyserve.resource.v1.Rollout
+	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 12: google.protobuf.Duration
+	(*v11.Counts)(nil),            // 13: pyserve.fleet.v1.Counts
 }
 var file_pyserve_store_v1_rollout_proto_depIdxs = []int32{
-	5, // 0: pyserve.store.v1.Rollout.revision:type_name -> pyserve.store.v1.Revision
-	6, // 1: pyserve.store.v1.Rollout.settings:type_name -> pyserve.resource.v1.Rollout
-	0, // 2: pyserve.store.v1.Rollout.state:type_name -> pyserve.store.v1.RolloutState
-	7, // 3: pyserve.store.v1.Rollout.wave_began:type_name -> google.protobuf.Timestamp
-	8, // 4: pyserve.store.v1.Watch.duration:type_name -> google.protobuf.Duration
-	0, // 5: pyserve.store.v1.Watch.state:type_name -> pyserve.store.v1.RolloutState
-	3, // 6: pyserve.store.v1.Watch.baselines:type_name -> pyserve.store.v1.Baseline
-	4, // 7: pyserve.store.v1.Watch.predecessors:type_name -> pyserve.store.v1.Watch.PredecessorsEntry
-	9, // 8: pyserve.store.v1.Baseline.counts:type_name -> pyserve.fleet.v1.Counts
-	9, // [9:9] is the sub-list for method output_type
-	9, // [9:9] is the sub-list for method input_type
-	9, // [9:9] is the sub-list for extension type_name
-	9, // [9:9] is the sub-list for extension extendee
-	0, // [0:9] is the sub-list for field type_name
+	9,  // 0: pyserve.store.v1.Rollout.revision:type_name -> pyserve.store.v1.Revision
+	10, // 1: pyserve.store.v1.Rollout.settings:type_name -> pyserve.resource.v1.Rollout
+	0,  // 2: pyserve.store.v1.Rollout.state:type_name -> pyserve.store.v1.RolloutState
+	11, // 3: pyserve.store.v1.Rollout.wave_began:type_name -> google.protobuf.Timestamp
+	12, // 4: pyserve.store.v1.Watch.duration:type_name -> google.protobuf.Duration
+	0,  // 5: pyserve.store.v1.Watch.state:type_name -> pyserve.store.v1.RolloutState
+	4,  // 6: pyserve.store.v1.Watch.baselines:type_name -> pyserve.store.v1.Baseline
+	5,  // 7: pyserve.store.v1.Watch.predecessors:type_name -> pyserve.store.v1.Watch.PredecessorsEntry
+	2,  // 8: pyserve.store.v1.Watch.replaced:type_name -> pyserve.store.v1.Watch
+	11, // 9: pyserve.store.v1.Watch.unproven_until:type_name -> google.protobuf.Timestamp
+	6,  // 10: pyserve.store.v1.Watch.earlier:type_name -> pyserve.store.v1.Watch.EarlierEntry
+	11, // 11: pyserve.store.v1.Watch.locked_out_since:type_name -> google.protobuf.Timestamp
+	7,  // 12: pyserve.store.v1.RouteUse.used:type_name -> pyserve.store.v1.RouteUse.UsedEntry
+	8,  // 13: pyserve.store.v1.RouteUse.busy:type_name -> pyserve.store.v1.RouteUse.BusyEntry
+	13, // 14: pyserve.store.v1.Baseline.counts:type_name -> pyserve.fleet.v1.Counts
+	11, // 15: pyserve.store.v1.Watch.EarlierEntry.value:type_name -> google.protobuf.Timestamp
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_store_v1_rollout_proto_init() }
@@ -592,7 +781,7 @@ func file_pyserve_store_v1_rollout_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_store_v1_rollout_proto_rawDesc), len(file_pyserve_store_v1_rollout_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   4,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

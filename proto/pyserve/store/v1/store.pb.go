@@ -1998,7 +1998,9 @@ type Revision struct {
 	Message string                 `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	Created *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=created,proto3" json:"created,omitempty"`
 	// The team whose config changed. Empty for the cluster's config.
-	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
+	Team string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
+	// For an automatic rollback, the revision that it restores. Control nodes before 0.5.0 drop it.
+	Restores      uint64 `protobuf:"varint,700,opt,name=restores,proto3" json:"restores,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2073,6 +2075,13 @@ func (x *Revision) GetTeam() string {
 		return x.Team
 	}
 	return ""
+}
+
+func (x *Revision) GetRestores() uint64 {
+	if x != nil {
+		return x.Restores
+	}
+	return 0
 }
 
 // ResourceReference names a resource and its body.
@@ -3593,14 +3602,15 @@ const file_pyserve_store_v1_store_proto_rawDesc = "" +
 	" \x01(\fR\x04hash\"=\n" +
 	"\vAuditAnchor\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xd4\x01\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xf1\x01\n" +
 	"\bRevision\x123\n" +
 	"\arelease\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\arelease\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x16\n" +
 	"\x06author\x18\x03 \x01(\tR\x06author\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x124\n" +
 	"\acreated\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x13\n" +
-	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"S\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\x12\x1b\n" +
+	"\brestores\x18\xbc\x05 \x01(\x04R\brestores\"S\n" +
 	"\x11ResourceReference\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
