@@ -1,5 +1,6 @@
 // Package traffic turns the nodes' counters into current rates and a bounded in-memory history. A [Poller]
-// collects samples and a [Recorder] computes the rates. Long-term storage is left to Prometheus.
+// collects samples and a [Recorder] computes the rates. A [Ledger] keeps the baselines by which
+// changes are judged. Long-term storage is left to Prometheus.
 package traffic
 
 import (
@@ -7,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/control/counts"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -113,11 +115,11 @@ func (r *Recorder) Record(now time.Time, samples map[string]*fleetv1.Sample) {
 	next, seconds := round{newPeriod(), now}, now.Sub(r.last).Seconds()
 	r.last = now
 	for name, s := range samples {
-		before := r.previous[name].Sample
+		i := counts.Between(r.previous[name].Sample, s)
 		r.previous[name] = nodeSample{s, now}
 		r.bounds = s.GetBounds()
-		if before != nil && seconds > 0 {
-			next.addNode(name, before, s, seconds)
+		if i.Before != nil && i.Length() > 0 && seconds > 0 {
+			next.addNode(name, i, seconds)
 		}
 	}
 	r.recent = slices.DeleteFunc(r.recent, func(old round) bool { return now.Sub(old.end) >= window })
@@ -132,72 +134,26 @@ func (r *Recorder) Record(now time.Time, samples map[string]*fleetv1.Sample) {
 	r.day.add(&next, r.bounds)
 }
 
-// addNode adds a node's traffic between two samples, scaled to the length of the round. The node's own clock
-// measures the interval, so a delayed response does not distort its rates.
-func (r *round) addNode(name string, before, after *fleetv1.Sample, seconds float64) {
-	elapsed := (after.GetAt().AsDuration() - before.GetAt().AsDuration()).Seconds()
-	if elapsed <= 0 || after.GetConnectionsTotal() < before.GetConnectionsTotal() {
-		return // the node has restarted
+// addNode adds a node's traffic between two samples, scaled to the length of the round.
+func (r *round) addNode(name string, i counts.Interval, seconds float64) {
+	scale := float32(seconds / i.Length().Seconds())
+	r.tally(subject{}).add(i.All(), scale)
+	r.tally(subject{nodeKind, name}).add(i.All(), scale)
+	for route, c := range i.Routes() {
+		r.tally(subject{routeKind, route}).add(c, scale)
 	}
-	scale := float32(seconds / elapsed)
-	r.tally(subject{}).add(before.GetAll(), after.GetAll(), scale)
-	r.tally(subject{nodeKind, name}).add(before.GetAll(), after.GetAll(), scale)
-	r.addListed(routeKind, routesOf(before), routesOf(after), scale)
-	r.addListed(backendKind, backendsOf(before), backendsOf(after), scale)
-	r.addEndpoints(before, after, scale)
-}
+	for backend, c := range i.Backends() {
+		r.tally(subject{backendKind, backend}).add(c, scale)
+	}
+	for addresses, c := range i.Endpoints { // several backends can share an endpoint
+		r.tally(subject{endpointKind, addresses[1]}).add(c, scale)
+	}
 
-func (r *round) addListed(k kind, before, after listing, scale float32) {
-	if !before.complete || !after.complete {
-		r.partial[k] = true
+	for _, s := range []*fleetv1.Sample{i.Before, i.After} {
+		r.partial[routeKind] = r.partial[routeKind] || !counts.HasAllRoutes(s)
+		r.partial[backendKind] = r.partial[backendKind] || !counts.HasAllBackends(s)
 	}
-	for name, counts := range after.counts {
-		if old := before.counts[name]; old != nil || before.complete {
-			r.tally(subject{k, name}).add(old, counts, scale)
-		}
-	}
-}
-
-// addEndpoints adds the traffic counts of the endpoints present in both samples. Several backends can share an
-// endpoint.
-func (r *round) addEndpoints(before, after *fleetv1.Sample, scale float32) {
 	r.partial[endpointKind] = true
-	old := map[[2]string]*fleetv1.Counts{}
-	for _, b := range before.GetBackends() {
-		for _, e := range b.GetEndpoints() {
-			old[[2]string{b.GetAddress(), e.GetAddress()}] = e.GetCounts()
-		}
-	}
-	for _, b := range after.GetBackends() {
-		for _, e := range b.GetEndpoints() {
-			if counts := old[[2]string{b.GetAddress(), e.GetAddress()}]; counts != nil {
-				r.tally(subject{endpointKind, e.GetAddress()}).add(counts, e.GetCounts(), scale)
-			}
-		}
-	}
-}
-
-// listing holds the counters of a sample's routes or backends. It is complete if it includes every route or
-// backend that had requests.
-type listing struct {
-	counts   map[string]*fleetv1.Counts
-	complete bool
-}
-
-func routesOf(s *fleetv1.Sample) listing {
-	l := listing{map[string]*fleetv1.Counts{}, len(s.GetRoutes()) >= int(s.GetRouteCount())}
-	for _, r := range s.GetRoutes() {
-		l.counts[r.GetRoute()] = r.GetCounts()
-	}
-	return l
-}
-
-func backendsOf(s *fleetv1.Sample) listing {
-	l := listing{map[string]*fleetv1.Counts{}, s.BackendCount != nil && len(s.GetBackends()) >= int(s.GetBackendCount())}
-	for _, b := range s.GetBackends() {
-		l.counts[b.GetAddress()] = b.GetCounts()
-	}
-	return l
 }
 
 // Current returns the rates of the last few seconds.

@@ -1,7 +1,7 @@
 package traffic
 
 import (
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	"github.com/pyserve/pyserve/control/counts"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -10,6 +10,7 @@ const (
 	requests = iota
 	errors
 	refused
+	redirects
 	cacheHits
 	cacheMisses
 	counters
@@ -26,30 +27,16 @@ type tally struct {
 	latency [buckets]float32
 }
 
-func countersOf(c *fleetv1.Counts) [counters]uint64 {
-	failed := c.GetErrors()
-	if c != nil && c.Failures != nil { // excludes client disconnects; includes failed gRPC calls
-		failed = c.GetFailures()
+// add adds the increase of a node's counters.
+func (t *tally) add(c counts.Counts, scale float32) {
+	for i, n := range [counters]uint64{
+		requests: c.Requests, errors: c.Errors, refused: c.ClientErrors, redirects: c.Redirects,
+		cacheHits: c.CacheHits, cacheMisses: c.CacheMisses,
+	} {
+		t.counts[i] += float32(n) * scale
 	}
-	return [counters]uint64{
-		requests: c.GetRequests(), errors: failed, refused: c.GetRefused(),
-		cacheHits: c.GetCacheHits(), cacheMisses: c.GetCacheMisses(),
-	}
-}
-
-// add adds the increase of a node's counters. A decrease, caused by removing a route, counts as zero.
-func (t *tally) add(before, after *fleetv1.Counts, scale float32) {
-	increase := func(a, b uint64) float32 { return float32(max(a, b)-a) * scale }
-	old := countersOf(before)
-	for i, n := range countersOf(after) {
-		t.counts[i] += increase(old[i], n)
-	}
-	for i, n := range after.GetBuckets() {
-		var old uint64
-		if i < len(before.GetBuckets()) {
-			old = before.GetBuckets()[i]
-		}
-		t.latency[min(i, buckets-1)] += increase(old, n)
+	for i, n := range c.Durations {
+		t.latency[min(i, buckets-1)] += float32(n) * scale
 	}
 }
 
@@ -77,30 +64,16 @@ func (t *tally) rates(seconds float32, bounds []float64) rates {
 	return r
 }
 
-// quantile estimates a latency quantile in milliseconds by linear interpolation within a bucket. The result is capped
-// at the last bound.
+// quantile estimates a latency quantile in milliseconds.
 func (t *tally) quantile(q float64, bounds []float64) float32 {
-	var rank, low float64
-	for _, n := range t.latency {
-		rank += q * float64(n)
-	}
-	if rank == 0 {
-		return 0
-	}
-	for i, bound := range bounds[:min(len(bounds), buckets)] {
-		n := float64(t.latency[i])
-		if rank <= n {
-			return float32(1000 * (low + (bound-low)*rank/n))
-		}
-		rank, low = rank-n, bound
-	}
-	return float32(1000 * low)
+	return float32(1000 * counts.Quantile(q, t.latency[:], bounds))
 }
 
 func (r rates) message() *operatorv1.Rates {
 	m := &operatorv1.Rates{
 		Requests: r.perSecond[requests], Errors: r.perSecond[errors], Refused: r.perSecond[refused],
 		CacheHits: r.perSecond[cacheHits], CacheMisses: r.perSecond[cacheMisses],
+		Redirects: r.perSecond[redirects],
 	}
 	if r.p99 > 0 {
 		m.P50Ms, m.P95Ms, m.P99Ms = &r.p50, &r.p95, &r.p99

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/control/counts"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -115,7 +116,7 @@ func TestQuantiles(t *testing.T) {
 		{0.5, []float64{0, 0, 100, 0}, 0.055},
 		{0.99, []float64{0, 0, 0, 5}, 0.1},
 	} {
-		if got := quantile(tt.q, tt.buckets, bounds); math.Abs(got-tt.want) > 1e-9 {
+		if got := counts.Quantile(tt.q, tt.buckets, bounds); math.Abs(got-tt.want) > 1e-9 {
 			t.Errorf("%v of %v: %v, want %v", tt.q, tt.buckets, got, tt.want)
 		}
 	}
