@@ -8,7 +8,6 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/apply"
-	"github.com/pyserve/pyserve/control/apply/safe"
 	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/acme"
@@ -47,7 +46,7 @@ func (c *Control) assemble(started time.Time) {
 	}
 	c.presence = nodes.NewPresence(no)
 	c.Commands = nodes.NewCommands(no)
-	ledger := safe.NewLedger(nodes.TrafficSampler(no), o.Now)
+	ledger := traffic.NewLedger(nodes.TrafficSampler(no), o.Now)
 	c.Traffic = traffic.NewPoller(ledger.Sample)
 	c.Drains = nodes.NewDrains(no, c.presence)
 
@@ -86,7 +85,7 @@ func (c *Control) replicationOptions(s *store.Store) replication.Options {
 	}
 }
 
-func (c *Control) assembleDeploy(ledger *safe.Ledger) {
+func (c *Control) assembleDeploy(ledger *traffic.Ledger) {
 	o := c.options
 	do := apply.Options{
 		Store: c.store, Fleet: c.fleet, CA: c.ca, Leadership: c.Leadership, Lock: c.rolloutLock, Presence: c.presence,
@@ -115,12 +114,12 @@ func (c *Control) assembleDeploy(ledger *safe.Ledger) {
 		o.prepareWaves(c, &wo)
 	}
 	c.Waves = waves.NewRunner(tracker, wo)
-	c.assembleCatalog(tracker)
-	do.PrepareEndpoints = c.Catalog.Prepare
+	c.assembleCatalog(tracker, ledger)
+	do.PrepareEndpoints, do.Backends = c.Catalog.Prepare, c.Backends.List
 	c.Rollouts = apply.NewRollouts(do, c.activator, c.Waves)
 }
 
-func (c *Control) assembleCatalog(tracker *waves.Tracker) {
+func (c *Control) assembleCatalog(tracker *waves.Tracker, ledger *traffic.Ledger) {
 	o := c.options
 	c.Catalog = catalog.New(catalog.Options{
 		Store: c.store, Fleet: c.fleet, Presence: c.presence, CA: c.ca, Journal: c.Journal, Logger: o.Logger, Now: o.Now,
@@ -128,7 +127,7 @@ func (c *Control) assembleCatalog(tracker *waves.Tracker) {
 		Active:    func() (*model.Resources, error) { return c.Revisions.Resources(c.store.Active()) },
 		Candidate: tracker.StagedBundle,
 	})
-	c.Deploys = &deploy.Deploys{Catalog: c.Catalog, Purge: c.Purges.Purge}
+	c.Deploys = &deploy.Deploys{Catalog: c.Catalog, Ledger: ledger, Purge: c.Purges.Purge}
 }
 
 func (c *Control) newSites(tracker *waves.Tracker) *sites.Manager {

@@ -273,6 +273,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	if o.Managed == nil {
 		c.loops.Go(func() { c.Catalog.Run(loops) })
 		c.loops.Go(func() { c.Deploys.Run(loops) })
+		c.loops.Go(func() { c.Rollouts.Watches.RunUse(loops) })
 	}
 	defer func() {
 		if err != nil {

@@ -2,10 +2,13 @@ package control
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/control/problems"
+	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
@@ -75,6 +78,7 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 			s.NodeSites[n.Name] = missing
 		}
 	}
+	s.Missed = c.missed()
 	for name, report := range c.Sites.Reports() {
 		s.ControlSites[name] = report.GetMissing()
 	}
@@ -86,4 +90,49 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 		return result
 	}
 	return c.monitor.Update(s)
+}
+
+// disconnectDelay is how long it may take to notice that a node is cut off.
+const disconnectDelay = 30 * time.Second
+
+// missed returns the rollback or deploy that each node has missed, if it may still be serving.
+func (c *Control) missed() map[string]string {
+	missed, revisions := map[string]string{}, c.store.Revisions()
+	deploys := sync.OnceValue(func() []*operatorv1.DeploySummary { return c.Deploys.History("") })
+	for _, n := range c.presence.Nodes() {
+		if n.Left || n.Connected && !n.Rejected {
+			continue
+		}
+		if served := n.Applied.GetRevision(); c.Waves.WasRolledBack(served) || isUndone(revisions, served) {
+			missed[n.Name] = fmt.Sprint("the rollback of revision ", served)
+			continue
+		}
+
+		since := c.presence.DisconnectedSince(n)
+		if n.Status.GetEndpointLists() != nil {
+			since = since.Add(-disconnectDelay)
+		}
+		if n.Connected || c.Catalog.IsCurrent(n.Status.GetEndpointLists()) {
+			continue
+		}
+		for _, d := range deploys() {
+			unseen := d.GetRolledBack() && d.GetStarted().AsTime().After(c.presence.DisconnectedSince(n))
+			if d.GetEnded().AsTime().After(since) && !unseen {
+				missed[n.Name] = "a deploy"
+			}
+		}
+	}
+	return missed
+}
+
+// isUndone reports whether a later revision has returned to the config from before a revision.
+func isUndone(revisions []store.Revision, number uint64) bool {
+	at := slices.IndexFunc(revisions, func(r store.Revision) bool { return r.Number == number })
+	if at <= 0 || revisions[0].Digest == revisions[at].Digest {
+		return false
+	}
+	return slices.ContainsFunc(revisions[:at], func(later store.Revision) bool {
+		return later.Restores > 0 && later.Restores < number ||
+			at+1 < len(revisions) && later.Digest == revisions[at+1].Digest
+	})
 }

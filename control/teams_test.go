@@ -275,13 +275,13 @@ func BenchmarkTeamApply(b *testing.B) {
 				createTeams(b, c, "t0")
 				for i := 1; i < teamCount; i++ {
 					createTeams(b, c, fmt.Sprint("t", i))
-					applyConfig(Document{Team: fmt.Sprint("t", i), Data: config(i, 1, 0)})
+					apply(Document{Team: fmt.Sprint("t", i), Data: config(i, 1, 0)})
 				}
 			}
-			applyConfig(versions[0])
+			apply(versions[0])
 			b.ReportAllocs()
 			for i := 1; b.Loop(); i++ {
-				applyConfig(versions[i%2])
+				apply(versions[i%2])
 			}
 		})
 	}

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/control/counts"
 	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
 	"github.com/pyserve/pyserve/control/problems"
@@ -36,6 +38,8 @@ type busyNode struct {
 	failing     string // the route that fails from revision failingFrom on
 	failingFrom uint64
 	unreachable map[string]string
+	// quiet, if set, replaces the counters of route web.
+	quiet *counts.Counts
 }
 
 func newBusyNode(name string, routes ...string) *busyNode {
@@ -55,6 +59,9 @@ func newBusyNode(name string, routes ...string) *busyNode {
 			s.Routes = append(s.Routes, &fleetv1.RouteCounts{
 				Route: route, Counts: &fleetv1.Counts{Requests: 50 * n.samples, Errors: n.errors[route]},
 			})
+		}
+		if n.quiet != nil {
+			s.Routes = []*fleetv1.RouteCounts{{Route: "web", Counts: n.quiet.Message()}}
 		}
 		return &fleetv1.NodeResult{Sample: s}
 	}
@@ -143,7 +150,7 @@ func TestWatchEndsByItself(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		mustApply(t, c, watchedDocument("port: 1"))
 		for i, watch := range []string{"0s", "1ms"} {
-			d := Document{Data: []byte(strings.Replace(string(watchedDocument("port: 2").Data), "1h", watch, 1))}
+			d := Document{Data: []byte(strings.Replace(string(watchedDocument(fmt.Sprint("port: ", i+2)).Data), "1h", watch, 1))}
 			result, _ := applyConfig(t, c, d, safely)
 			checkOutcome(t, result, appliedOutcome, uint64(i+2), "")
 			if got := len(c.Rollouts.Watches.List()); got != i {
@@ -193,6 +200,7 @@ func TestWatchEndsWithTheOwnersNextChange(t *testing.T) {
 		awaitWatch(t, c, "", 2, operatorv1.RolloutDone)
 
 		mustApply(t, c, watchedDocument("port: 4"))
+		changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE)
 		mustApply(t, c, watchedDocument("port: 5"))
 		changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT)
 		awaitWatch(t, c, "", 5, operatorv1.RolloutAborted)
@@ -250,5 +258,179 @@ func TestWatchOfARevisionThatWavesRolledBackIsRemoved(t *testing.T) {
 			all, err := c.store.Watches()
 			return err == nil && len(all) == 0
 		})
+	})
+}
+
+// serve makes route web quiet, and adds requests to it.
+func (n *busyNode) serve(more counts.Counts) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.quiet = cmp.Or(n.quiet, &counts.Counts{})
+	n.quiet.Add(more)
+}
+
+// startQuiet starts a cluster whose route web has had a few successes.
+func startQuiet(t *testing.T, dir string) (*Control, *busyNode) {
+	t.Helper()
+	c, n := startWatched(t, dir)
+	n.serve(counts.Counts{Requests: 5, Successes: 5})
+	return c, n
+}
+
+func applyBriefly(t *testing.T, c *Control, options string) {
+	t.Helper()
+	d := Document{Data: []byte(strings.Replace(string(watchedDocument(options).Data), "1h", "5s", 1))}
+	if result, _ := applyConfig(t, c, d, safely); result.GetOutcome() != appliedOutcome {
+		t.Fatalf("got %v, want it applied", result)
+	}
+}
+
+func hasFinding(t *testing.T, c *Control, kind string, notice bool) bool {
+	return slices.ContainsFunc(c.Problems(t.Context(), nil), func(f *problems.Finding) bool {
+		return f.GetKind() == kind && f.GetNotice() == notice
+	})
+}
+
+func TestUnprovenRevision(t *testing.T) {
+	t.Parallel()
+	outage := counts.Counts{Requests: 3, Errors: 3, KnownFailed: 3}
+	for name, test := range map[string]struct {
+		meanwhile func(*testing.T, *Control, *busyNode)
+		want      operatorv1.RolloutState
+	}{
+		"fails": {func(*testing.T, *Control, *busyNode) {}, operatorv1.RolloutRolledBack},
+		"fails after a success": {func(_ *testing.T, _ *Control, n *busyNode) {
+			n.serve(counts.Counts{Requests: 1, Successes: 1})
+		}, operatorv1.RolloutDone},
+		"fails too late": {func(*testing.T, *Control, *busyNode) { time.Sleep(16 * time.Minute) }, operatorv1.RolloutDone},
+		"fails after promote": {func(t *testing.T, c *Control, _ *busyNode) {
+			changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE)
+		}, operatorv1.RolloutDone},
+		"fails after another apply": {func(t *testing.T, c *Control, _ *busyNode) {
+			applyBriefly(t, c, "port: 2}, {name: blog, path: /blog, port: 3")
+		}, operatorv1.RolloutRegressed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
+				c, n := startQuiet(t, t.TempDir())
+				applyBriefly(t, c, "port: 2")
+				if s := c.Rollouts.Watches.Status(""); s.GetUnprovenUntil() == nil || !hasFinding(t, c, problems.Rollout, true) {
+					t.Fatalf("got %v, want an unproven revision and a notice", s)
+				}
+
+				test.meanwhile(t, c, n)
+				n.serve(outage)
+				time.Sleep(time.Minute)
+				if s := c.Rollouts.Watches.Status(""); s.RolloutState() != test.want {
+					t.Errorf("got %v, want %s", s, test.want)
+				}
+			})
+		})
+	}
+}
+
+func TestApplyInheritsTheWatch(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startWatched(t, t.TempDir())
+		mustApply(t, c, watchedDocument("port: 2"))
+		n.fail("web", 3)
+		result, _ := applyConfig(t, c, watchedDocument("port: 2}, {name: blog, path: /blog, port: 3"), safely)
+		checkOutcome(t, result, refused, 4, "revisions 2 and 3 were rolled back")
+		if history := c.Revisions.List(0); history[0].GetDigest() != history[3].GetDigest() {
+			t.Errorf("the history is %v, want a rollback to revision 1", history)
+		}
+	})
+}
+
+func TestRollbackAfterAnAutomaticRollback(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startWatched(t, t.TempDir())
+		applyBriefly(t, c, "port: 2")
+		n.fail("web", 3)
+		applyConfig(t, c, watchedDocument("port: 3"), safely)
+
+		rollBack := func() *operatorv1.ApplyResult {
+			result, err := c.Rollouts.Rollback(t.Context(), "admin", 0, nil, func(*operatorv1.ApplyEvent) {})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return result
+		}
+		checkOutcome(t, rollBack(), operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 4, "further back: pyservectl rollback 1")
+		time.Sleep(16 * time.Minute)
+		checkOutcome(t, rollBack(), appliedOutcome, 5, "")
+		if history := c.Revisions.List(0); history[0].GetDigest() != history[4].GetDigest() {
+			t.Errorf("the history is %v, want a rollback to revision 1", history)
+		}
+	})
+}
+
+func TestNoRollbackToAnUnreachableBackend(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startWatched(t, t.TempDir())
+		mustApply(t, c, watchedDocument("port: 2"))
+		n.mu.Lock()
+		n.unreachable = map[string]string{"web": "connection refused"}
+		n.mu.Unlock()
+		n.fail("web", 2)
+		awaitWatch(t, c, "", 2, operatorv1.RolloutRegressed)
+	})
+}
+
+func TestLockoutIsAProblem(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := startQuiet(t, t.TempDir())
+		applyBriefly(t, c, "port: 1, ip: {allow: [10.0.0.0/8]}")
+		n.serve(counts.Counts{Requests: 9, ClientErrors: 9, Rejected: 9, Denied: 9})
+		testenv.Eventually(t, "the problem", func() bool { return hasFinding(t, c, problems.LockedOut, false) })
+
+		time.Sleep(61 * time.Minute)
+		if !hasFinding(t, c, problems.LockedOut, true) {
+			t.Error("no notice after an hour")
+		}
+		changeRollout(t, c, operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE)
+		if hasFinding(t, c, problems.LockedOut, true) {
+			t.Error("the notice remains after promote")
+		}
+	})
+}
+
+func TestTrafficIsRememberedAcrossARestart(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c, _ := startQuiet(t, dir)
+		applyConfig(t, c, watchedDocument("port: 2"), &operatorv1.ApplyOptions{DryRun: true})
+		if err := c.Stop(); err != nil {
+			t.Fatal(err)
+		}
+
+		c, n := start(t, optionsFor(dir)), newBusyNode("n2")
+		n.unreachable = map[string]string{"web": "connection refused"}
+		join(t, c, n.Node)
+		result, _ := applyConfig(t, c, watchedDocument("port: 2"), safely)
+		checkOutcome(t, result, refused, 1, "route web would have no reachable backend")
+	})
+}
+
+func TestNodeThatMissedARollbackIsAProblem(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		c, n := start(t, optionsFor(t.TempDir())), &fleettest.Node{Name: "n1"}
+		join(t, c, n)
+		mustApply(t, c, document(1))
+		mustApply(t, c, document(2))
+		_ = n.Close() // the stream ends with an error
+		time.Sleep(time.Minute)
+		if hasFinding(t, c, problems.NodeOutdated, false) {
+			t.Error("the node has missed nothing yet")
+		}
+
+		rollBackTeam(t, c, "", 0)
+		testenv.Eventually(t, "the problem", func() bool { return hasFinding(t, c, problems.NodeOutdated, false) })
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,9 +19,13 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
+// watchOverrun is how much longer than --watch each of a deploy's two watches may take.
+const watchOverrun = 20 * time.Second
+
 func newDeployCommand(s *settings) *cobra.Command {
 	request := &operatorv1.DeployRequest{}
 	var watch, wait, drain time.Duration
+	var strict bool
 	cmd := &cobra.Command{
 		Use: "deploy SERVICE HOST:PORT...", ValidArgsFunction: s.completeOne(serviceNames),
 		Short: "Switch a service to a new version, unless it is worse",
@@ -28,9 +33,10 @@ func newDeployCommand(s *settings) *cobra.Command {
   1. waits until the new members pass the health checks of the service's routes on every node;
   2. sends them --canary percent of the requests for --watch, and withdraws them if they fail more
      often than the old members or are much slower;
-  3. switches every node to them, and purges the cache of the service's routes;
+  3. purges the cache of the service's routes, and sends them all requests for at most another
+     --watch, during which it can still withdraw them;
   4. waits until the old members have finished their requests and connections.
-Members from Docker are not affected. Ctrl-C before the switch withdraws the new members.
+Members from Docker are not affected. Ctrl-C before the last step withdraws the new members.
 
 Exit code 0 means that you can stop the old version. Exit code 1 means that the old members serve
 everything, or that no route uses the service. After exit code 2, keep both versions running and
@@ -51,9 +57,9 @@ repeat the command.`,
 			request.Service, request.Addresses = args[0], args[1:]
 			request.Watch, request.Wait, request.Drain = durationpb.New(watch), durationpb.New(wait), durationpb.New(drain)
 			return s.withClient(cmd, func(_ context.Context, c *client.Conn) error {
-				ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.Timeout+2*watch+wait+drain) // the watch may repeat
+				ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.Timeout+2*(watch+watchOverrun)+wait+drain)
 				defer cancel()
-				return s.deploy(ctx, cmd, c, request)
+				return s.deploy(ctx, cmd, c, request, strict)
 			})
 		},
 	}
@@ -65,11 +71,14 @@ repeat the command.`,
 	f.DurationVar(&drain, "drain", 30*time.Second, "timeout for the old members to finish their requests and connections")
 	f.StringVarP(&request.Message, "message", "m", "", "message to record in the service's history")
 	f.BoolVar(&request.Rollback, "rollback", false, "deploy the previous members, without a canary or a watch")
+	f.BoolVar(&strict, "strict", false, "exit 2 if a node is disconnected, since it may still use the old members")
 	return cmd
 }
 
 // deploy runs a deploy, and prints its progress to stderr and its result to stdout.
-func (s *settings) deploy(ctx context.Context, cmd *cobra.Command, c *client.Conn, request *operatorv1.DeployRequest) error {
+func (s *settings) deploy(
+	ctx context.Context, cmd *cobra.Command, c *client.Conn, request *operatorv1.DeployRequest, strict bool,
+) error {
 	var event *operatorv1.DeployEvent
 	started := false
 	stream, err := c.Deploy(ctx, request)
@@ -81,7 +90,7 @@ func (s *settings) deploy(ctx context.Context, cmd *cobra.Command, c *client.Con
 	}
 	switch code := status.Code(err); {
 	case err == nil:
-		return s.printDeploy(cmd, event)
+		return s.printDeploy(cmd, event, strict)
 	case code == codes.Unimplemented:
 		return report.ErrNoDeploys
 	case code == codes.FailedPrecondition:
@@ -95,7 +104,7 @@ func (s *settings) deploy(ctx context.Context, cmd *cobra.Command, c *client.Con
 	return fmt.Errorf("%w; keep both versions running, and repeat the command", client.RPCError(err))
 }
 
-func (s *settings) printDeploy(cmd *cobra.Command, event *operatorv1.DeployEvent) error {
+func (s *settings) printDeploy(cmd *cobra.Command, event *operatorv1.DeployEvent, strict bool) error {
 	d, change := report.DeployOf(event.GetDeploy()), event.GetChange()
 	members, nodes := output.JoinList(d.Members, s.output.Wide()), change.GetDelivery().GetNodes()
 	line, removed := fmt.Sprintf("%s: deployed %s, on %s", d.Service, members, output.Count(int(nodes), "node")), "old"
@@ -103,7 +112,11 @@ func (s *settings) printDeploy(cmd *cobra.Command, event *operatorv1.DeployEvent
 		line, removed = fmt.Sprintf("%s: rolled back %s: %s", d.Service, members, d.Reason), "withdrawn"
 	}
 	printChangeWarnings(cmd, change, removed)
-	if late := change.GetDelivery().GetWaiting(); len(late) > 0 {
+	late := change.GetDelivery().GetWaiting()
+	if strict {
+		late = slices.Concat(late, change.GetDelivery().GetDisconnected())
+	}
+	if len(late) > 0 {
 		return fmt.Errorf("no confirmation from %s yet; keep both versions running, and repeat the command",
 			strings.Join(late, ", "))
 	}

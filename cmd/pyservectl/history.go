@@ -54,7 +54,8 @@ func newRollbackCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rollback [REV]", ValidArgsFunction: s.completeOne(revisions),
 		Short: "Roll back to an earlier revision",
-		Long: `Roll back to revision REV, by default the revision before the active one.
+		Long: `Roll back to revision REV, by default the revision before the active one. Without REV, it never returns
+to a revision that was rolled back automatically, and changes nothing for 15 minutes after that.
 
 A rollback creates a new revision with the old content and applies it as usual: every connected node
 prepares it first, and nothing changes if any node fails. All nodes then switch at once.

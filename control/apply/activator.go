@@ -58,6 +58,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 	_, err = a.store.Commit(ctx, store.Proposal{
 		Release: target.Release, Parent: a.revisions.activeNumber(), Bundle: next.bundle, Document: next.document,
 		Author: next.author, Message: next.message, Request: next.request, Team: next.team,
+		Restores: next.restores,
 	})
 	if errors.Is(err, store.ErrConflict) {
 		return true, nil

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/control/apply/safe"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -21,13 +20,15 @@ import (
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/traffic"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 // Options are shared by all types in the package.
 type Options struct {
 	// Name identifies this control node as the author of automatic rollbacks.
 	Name       string
-	Ledger     *safe.Ledger
+	Ledger     *traffic.Ledger
 	Store      *store.Store
 	Fleet      *fleet.Fleet
 	CA         *identity.CA
@@ -40,6 +41,8 @@ type Options struct {
 	Now        func() time.Time
 	// Managed makes this control node supersede every other control node's epoch.
 	Managed bool
+	// Backends returns the health of the active routes' backends. Only Rollouts uses it.
+	Backends func() ([]*operatorv1.BackendSummary, error)
 	// PrepareEndpoints delivers the endpoint lists that a revision needs. Only Rollouts uses it.
 	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string, refusal string, err error)
 

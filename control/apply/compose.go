@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -116,8 +117,11 @@ func (op *operation) compose(own *teams.Config, files config.Files) (nextRevisio
 	return next, nil, err
 }
 
-// composeFrom is like compose, but takes the owner's config from an earlier revision.
-func (op *operation) composeFrom(old *store.Snapshot) (nextRevision, *operatorv1.ApplyResult, error) {
+// composeFrom is like compose, but takes the owner's config from an earlier revision. If edited is
+// non-nil, it stands in for that config.
+func (op *operation) composeFrom(
+	old *store.Snapshot, edited *teams.Config,
+) (nextRevision, *operatorv1.ApplyResult, error) {
 	own, err := op.revisions.Of(op.team).config(old)
 	switch {
 	case err != nil:
@@ -125,6 +129,7 @@ func (op *operation) composeFrom(old *store.Snapshot) (nextRevision, *operatorv1
 	case own == nil:
 		return nextRevision{}, op.refused(fmt.Sprintf("team %s has no config in revision %d", op.team, old.Number)), nil
 	}
+	own = cmp.Or(edited, own)
 	return op.compose(own, withStored(nil, func() map[string][]byte { return storedFiles(own) }))
 }
 

@@ -125,6 +125,7 @@ func (s *replaySum) add(m *fleetv1.Replay) {
 		if known := s.moved[kind]; known != nil {
 			known.Count += one.GetCount()
 			known.Weight += one.GetWeight()
+			known.Empties = known.Empties && one.GetEmpties()
 			continue
 		}
 		if s.moved == nil {

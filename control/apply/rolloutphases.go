@@ -24,7 +24,7 @@ import (
 
 // rollOut prepares, stores and commits next as the active revision. The caller must hold the rollout lock.
 func (op *operation) rollOut(ctx context.Context, next nextRevision) (result *operatorv1.ApplyResult, err error) {
-	next.author, next.request = op.author, op.request
+	next.author, next.request, next.restores = op.author, op.request, op.restores
 	next.message = visible.Text(next.message) // older control nodes and clients display it unescaped
 	p := &proposal{nextRevision: next, sites: newSiteRollout(op.revisions.sites, op.fleet, op.store.Active(), next.bundle)}
 	if result, err := op.preflight(ctx, p); result != nil || err != nil {
@@ -61,7 +61,7 @@ func (op *operation) rollOut(ctx context.Context, next nextRevision) (result *op
 	}
 	replay := op.replayIfNeeded(ctx, p, plan)
 	if p.change != nil {
-		if result, err := op.checkHarm(ctx, p, replay); err != nil {
+		if result, err := op.checkHarm(ctx, p, plan.In(rollout.Prepared), replay); err != nil {
 			op.fleet.Withdraw(p.target)
 			return nil, err
 		} else if result != nil {
@@ -192,7 +192,7 @@ func (op *operation) activate(ctx context.Context, p *proposal, plan *rollout.Ro
 // replayIfNeeded replays recent requests for the safe strategy or a plan, and emits the result for a plan.
 func (op *operation) replayIfNeeded(ctx context.Context, p *proposal, plan *rollout.Rollout) *operatorv1.ReplayResult {
 	isPlan := op.options.GetDryRun() && op.options.GetReplay()
-	if !isPlan && p.change == nil {
+	if !isPlan && (p.change == nil || p.rollback) {
 		return nil
 	}
 	result := op.replay(ctx, p.team, p.target, plan.In(rollout.Prepared), op.phaseTimeout())

@@ -1,7 +1,6 @@
 package apply
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/control/apply/safe"
 	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -20,6 +18,7 @@ import (
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/teams"
+	"github.com/pyserve/pyserve/control/traffic"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -44,7 +43,7 @@ type Rollouts struct {
 	lock       *replication.Lock
 	progress   *applyProgress
 	waves      *waves.Runner
-	ledger     *safe.Ledger
+	ledger     *traffic.Ledger
 	logger     *slog.Logger
 
 	outOfService     *OutOfService
@@ -69,12 +68,13 @@ func (r *Rollouts) Progress() *operatorv1.ApplyProgress { return r.progress.get(
 // An operation is one apply or rollback call. It is used only on the caller's goroutine.
 type operation struct {
 	*Rollouts
-	author  string
-	team    string // owner of the config; empty for the cluster's config
-	options *operatorv1.ApplyOptions
-	request store.RequestID // zero if the call has no request ID
-	watched uint64          // the revision whose watch the call has started, or zero
-	emit    func(*operatorv1.ApplyEvent)
+	author   string
+	team     string // owner of the config; empty for the cluster's config
+	options  *operatorv1.ApplyOptions
+	request  store.RequestID // zero if the call has no request ID
+	watched  uint64          // the revision whose watch the call has started, or zero
+	restores uint64          // the target of an automatic rollback, or zero
+	emit     func(*operatorv1.ApplyEvent)
 }
 
 func (op *operation) emitProblems(problems ...config.Problem) {
@@ -94,6 +94,7 @@ type nextRevision struct {
 	document        []byte
 	author, message string
 	rollback        bool
+	restores        uint64          // see [store.Revision]
 	request         store.RequestID // zero if the call has no request ID
 	team            string          // owner of the changed config
 	state           teams.State     // the configs merged into resources
@@ -213,135 +214,6 @@ func (r *Rollouts) controlsAtV010() (names []string) {
 		}
 	}
 	return names
-}
-
-// Rollback creates a new revision with the content of an earlier revision. If number is 0, it selects the
-// active revision's parent. Rolling back to the active revision is a no-op, but rolling back to an earlier
-// revision with identical content still creates a revision, so that the history shows the rollback.
-func (r *Rollouts) Rollback(
-	ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
-) (*operatorv1.ApplyResult, error) {
-	return r.RollbackFor(ctx, author, "", number, o, emit)
-}
-
-// RollbackFor is like Rollback, but restores only a team's config, or the cluster's config if team is empty.
-// If number is 0, it selects the revision before that owner's last change.
-func (r *Rollouts) RollbackFor(
-	ctx context.Context, author, team string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
-) (*operatorv1.ApplyResult, error) {
-	op := &operation{Rollouts: r, author: author, team: team, options: o, emit: emit}
-	return op.rollBack(ctx, number)
-}
-
-func (op *operation) rollBack(ctx context.Context, number uint64) (*operatorv1.ApplyResult, error) {
-	endsWaves := func() bool {
-		running := op.waves.Running()
-		return running != nil && op.team == running.GetRevision().GetTeam() &&
-			!op.options.GetDryRun() && (number == 0 || number == op.revisions.activeNumber())
-	}
-	if op.waves.AbortsWithoutLeader() && endsWaves() && op.unmetExpectation() == "" { // the lock requires a leader
-		return op.abortWaves(ctx)
-	}
-	ctx, release, err := op.acquire(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	if result, err := op.checkRequest(ctx); result != nil || err != nil {
-		return result, err
-	}
-	active := op.store.Active()
-	if endsWaves() {
-		return op.abortWaves(ctx)
-	}
-	if reason := op.waves.BusyReason(); reason != "" {
-		return op.refused(reason), nil
-	}
-	if active == nil {
-		return op.refused("no config applied yet"), nil
-	}
-	parent, shared := active.Parent, op.team != "" || teams.IsJoined(active.Document)
-	if shared {
-		own, err := op.revisions.Of(op.team).config(active)
-		if err != nil {
-			return nil, err
-		}
-		if own == nil {
-			return op.refused(fmt.Sprintf("team %s has not applied a config yet", op.team)), nil
-		}
-		parent = own.Parent
-	}
-	switch number = cmp.Or(number, parent); {
-	case number == 0 && shared:
-		return op.refused("no earlier version of this config"), nil
-	case number == 0:
-		return op.refused(fmt.Sprintf("no revision before revision %d", active.Number)), nil
-	case number == active.Number:
-		result, err := op.confirmActive(ctx)
-		if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
-			result.Reason = alreadyActive(number)
-		}
-		return result, err
-	}
-	return op.rollBackTo(ctx, active, number)
-}
-
-// rollBackTo creates a revision with the owner's config from an earlier revision. The caller must hold the rollout
-// lock.
-func (op *operation) rollBackTo(ctx context.Context, active *store.Snapshot, number uint64) (*operatorv1.ApplyResult, error) {
-	old, err := op.revisions.get(number)
-	if errors.Is(err, ErrNoRevision) {
-		if op.waves.WasRolledBack(number) {
-			return op.refused(fmt.Sprintf("revision %d was rolled back before it became active, "+
-				"and its config is not stored", number)), nil
-		}
-		return op.refused(err.Error()), nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	decoded, err := op.revisions.decode(old)
-	if err != nil {
-		return nil, err
-	}
-	cluster := decoded.state[""]
-	if problems := config.MissingRestrictions(cluster.Document, cluster.Resources); len(problems) > 0 && op.team == "" {
-		op.emitProblems(problems...)
-		return op.refused(fmt.Sprintf("revision %d was applied without the access restrictions "+
-			"in its config; run pyservectl get config --revision %d > FILE, "+
-			"fix the errors from pyservectl validate FILE, and reapply", old.Number, old.Number)), nil
-	}
-	if reason := op.storedSyntaxRefusal(decoded.state[op.team]); reason != "" {
-		return op.refused(reason), nil
-	}
-	next := nextRevision{
-		resources: decoded.resources, bundle: old.Bundle, document: old.Document,
-		state: teams.State{"": {Document: old.Document, Resources: decoded.resources, Parent: active.Number}},
-	}
-	if op.team != "" || teams.IsJoined(active.Document) || teams.IsJoined(old.Document) || op.revisions.teams.Any() {
-		var result *operatorv1.ApplyResult
-		if next, result, err = op.composeFrom(old); result != nil || err != nil {
-			return result, err
-		}
-	}
-	next.rollback, next.message = true, cmp.Or(op.options.GetMessage(), fmt.Sprintf("rollback to revision %d", old.Number))
-	return op.rollOut(ctx, next)
-}
-
-// abortWaves aborts the running wave rollout and waits until all nodes serve the active revision.
-func (op *operation) abortWaves(ctx context.Context) (*operatorv1.ApplyResult, error) {
-	_, err := op.waves.ChangeFor(ctx, op.team, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, op.options.GetRequestId())
-	if err != nil {
-		return nil, err
-	}
-	if !op.leadership.IsLeaderOrStandalone() {
-		return nil, replication.ErrNotLeader // the client retries against the next leader
-	}
-	result, err := op.confirmActive(ctx)
-	if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
-		result.Outcome = operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED
-	}
-	return result, err
 }
 
 // checkRequest sets op.request. It returns a result if the call must not create a revision, either because an

@@ -18,6 +18,7 @@ import (
 	"github.com/pyserve/pyserve/control/audit"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/traffic"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -34,11 +35,9 @@ const (
 // checkHarm refuses a prepared proposal of the safe strategy if it would harm recent requests. Otherwise it stores
 // the proposal's watch, if there is one.
 func (op *operation) checkHarm(
-	ctx context.Context, p *proposal, replay *operatorv1.ReplayResult,
+	ctx context.Context, p *proposal, prepared []string, replay *operatorv1.ReplayResult,
 ) (*operatorv1.ApplyResult, error) {
-	var prepared []string
 	for _, n := range replay.GetNodes() {
-		prepared = append(prepared, n.GetName())
 		if n.GetFailure() != "" && !op.options.GetReplay() { // a plan lists these nodes itself
 			op.warn(fmt.Sprintf("requests to node %s were not checked: %s", n.GetName(), n.GetFailure()))
 		}
@@ -47,12 +46,28 @@ func (op *operation) checkHarm(
 		op.warn("no backend was contacted, because of --untrusted or the role planner: " +
 			"an apply may still be refused for an unreachable backend")
 	}
+
 	first, sampled := op.ledger.Sample(ctx), time.Now()
-	prediction := p.change.Predict(replay.GetSum(), op.baseline(), func(live, next []string) *fleetv1.UnreachablePools {
-		return op.probeProposal(ctx, p, prepared, live, next)
-	})
+	facts := safe.Facts{
+		Now: op.Watches.options.Now(), Replay: replay.GetSum(), Past: op.baseline(), Use: op.Watches.recordUse(ctx),
+		Manifest: op.revisions.sites.Manifest,
+		Probe: func(live, next []string) *fleetv1.UnreachablePools {
+			return op.probeProposal(ctx, p, prepared, live, next)
+		},
+	}
+	if p.rollback {
+		if harm := p.change.PredictRollback(facts).Harm(); harm != "" {
+			return op.refused(visible.Text(harm)), nil
+		}
+		return nil, nil
+	}
+
+	prediction := p.change.Predict(facts)
 	if err := context.Cause(ctx); err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	for _, warning := range prediction.Warnings {
+		op.warn(visible.Text(warning))
 	}
 	if harm := visible.Text(prediction.Harm()); harm != "" && op.options.GetAcceptHarm() {
 		op.warn(harm + "; accepted with --yes")
@@ -65,25 +80,34 @@ func (op *operation) checkHarm(
 	if op.options.GetDryRun() || p.watch == 0 {
 		return nil, nil
 	}
-	past := op.baseline()
-	if len(past) > 0 {
+
+	if len(facts.Past) > 0 {
 		if err := backoff.Sleep(ctx, latestBaseline-time.Since(sampled)); err != nil {
 			return nil, fmt.Errorf("nothing was changed: %w", err)
 		}
 		last := op.ledger.Sample(ctx)
-		past = op.baseline()
-		past.UpdateFailing(first, last)
+		facts.Past = op.baseline()
+		facts.Past.UpdateFailing(first, last)
 	}
-	return nil, op.storeWatch(ctx, p, p.change.Record(prediction, past))
+	return nil, op.storeWatch(ctx, p, p.change.Record(prediction, facts, op.Watches.unhealthy()))
 }
 
-func (op *operation) baseline() safe.Traffic {
-	digests := map[uint64]bundle.Digest{}
-	for _, r := range op.store.Revisions() {
-		digests[r.Number] = r.Digest
+// baseline returns the recent traffic, preferably under the active config.
+func (r *Rollouts) baseline() traffic.ByRoute {
+	revisions, digests := r.store.Revisions(), map[uint64]bundle.Digest{}
+	for _, one := range revisions {
+		digests[one.Number] = one.Digest
 	}
-	active := op.store.Active().Digest
-	return op.ledger.Baseline(func(revision uint64) bool { return digests[revision] == active })
+	current := func(revision uint64) bool { return digests[revision] == revisions[0].Digest }
+	undone := func(revision uint64) bool {
+		return slices.ContainsFunc(revisions, func(one store.Revision) bool {
+			return one.Restores > 0 && one.Restores < revision && revision < one.Number
+		})
+	}
+	if len(revisions) == 0 {
+		return nil
+	}
+	return r.ledger.Baseline(current, undone)
 }
 
 // storeWatch stores a watch before its revision, so that no crash leaves the revision unwatched.
@@ -92,6 +116,13 @@ func (op *operation) storeWatch(ctx context.Context, p *proposal, m *storev1.Wat
 	m.Revision, m.Digest, m.Parent = p.number, p.target.Release.GetDigest(), op.revisions.activeNumber()
 	m.RequestId, m.RollbackId = op.options.GetRequestId(), rollback[:]
 	m.Duration, m.State = durationpb.New(p.watch), storev1.RolloutState_ROLLOUT_STATE_RUNNING
+	previous := op.Watches.of(op.team)
+	if revision, _ := op.Watches.revisionOf(previous); revision.Number == 0 {
+		previous = resumed(previous)
+	}
+	_, latest := op.Watches.revisionOf(previous)
+	safe.Inherit(m, previous, latest && previous.GetState() == watchRunning, op.Watches.options.Now())
+
 	if err := op.store.StartWatch(audit.WithoutNote(ctx), m); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
@@ -165,7 +196,7 @@ func (op *operation) followWatch(ctx context.Context, applied *operatorv1.ApplyR
 		switch {
 		case op.watched == 0:
 			return applied, nil
-		case m.GetRevision() != op.watched:
+		case m.GetRevision() != op.watched && !slices.Contains(m.GetInherited(), op.watched):
 			status = &operatorv1.RolloutStatus{
 				Revision: op.watched, Watch: true, State: string(operatorv1.RolloutDone), Reason: supersededReason,
 			}
@@ -178,6 +209,9 @@ func (op *operation) followWatch(ctx context.Context, applied *operatorv1.ApplyR
 		}
 		switch state := status.RolloutState(); {
 		case state == operatorv1.RolloutDone:
+			if routes := status.GetLockedOut(); len(routes) > 0 {
+				op.warn(describeLockout(routes) + "; if that is a mistake, run pyservectl rollback")
+			}
 			return applied, nil
 		case state == operatorv1.RolloutRegressed:
 			return op.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE, status.GetReason()), nil

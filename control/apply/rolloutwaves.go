@@ -42,7 +42,8 @@ const safeMaxWait = 10 * time.Second
 // precedence, except for watch.
 func (op *operation) chooseStrategy(ctx context.Context, p *proposal) error {
 	active := op.store.Active()
-	if active == nil || p.rollback {
+	p.rollback = p.rollback || p.restores > 0 // undoing a team's first config applies an empty one
+	if active == nil || p.rollback && p.restores == 0 {
 		return nil
 	}
 	current, err := op.revisions.Resources(active)
@@ -51,6 +52,11 @@ func (op *operation) chooseStrategy(ctx context.Context, p *proposal) error {
 	} else if err != nil {
 		return err
 	}
+	if p.rollback {
+		p.change = safe.NewChange(current, p.resources, op.team)
+		return nil
+	}
+
 	settings := model.DefaultRollout()
 	for _, found := range []*resourcev1.Rollout{p.resources.Rollout, current.Rollout} {
 		if found != nil && slices.Index(strategies, found.GetStrategy()) >= slices.Index(strategies, settings.GetStrategy()) {
@@ -104,7 +110,7 @@ func (op *operation) startWaves(ctx context.Context, p *proposal) error {
 		Author: next.author, Message: next.message, Request: next.request, Team: next.team,
 	}, &storev1.Rollout{
 		Settings: p.waves, Skip: op.options.GetSkip(), Accepted: p.accepted,
-		RejectsClients: p.change != nil && p.change.RejectsClients(),
+		RejectsClients: p.change != nil && p.change.RejectsClients(), Watched: p.watch > 0,
 	})
 }
 

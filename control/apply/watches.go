@@ -10,16 +10,16 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pyserve/pyserve/config/opens"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/apply/safe"
-	"github.com/pyserve/pyserve/control/audit"
-	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
+	"github.com/pyserve/pyserve/control/traffic"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -29,12 +29,15 @@ const (
 	// watchInterval is the pause between samples. In a large cluster, it is watchPerNode times the number of nodes.
 	watchInterval = 500 * time.Millisecond
 	watchPerNode  = 5 * time.Millisecond
+	// unprovenSlowdown is the factor by which that pause grows once every watch is done.
+	unprovenSlowdown = 3
 	// maxWatchDelay is how long after its planned end a watch is still resumed. Later, its baseline is out of date.
 	maxWatchDelay = 10 * time.Minute
 	// maxReason limits the reason in a rollback's message, in bytes.
 	maxReason = 800
 
 	supersededReason = "the watch ended early, because the config was changed again"
+	appliedAgain     = "the config has been changed again since"
 	promotedReason   = "promoted by a user"
 )
 
@@ -54,13 +57,18 @@ type Watches struct {
 	stepping chan struct{}            // capacity 1; held while a watch is judged or changed; guards running
 	running  map[string]*runningWatch // by owner
 	progress sync.Map                 // by runningWatch.id: the reason to show
+	use      routeUse
 }
 
 // runningWatch is the state that a new leader builds again.
 type runningWatch struct {
 	*safe.Watch
-	id    string // of the rollback, which identifies the watch
-	began time.Time
+	change *safe.Change
+	// since is the change from the watched revision to sinceUntil, if the owner has applied again.
+	since      *safe.Change
+	sinceUntil uint64
+	id         string // of the rollback, which identifies the watch
+	began      time.Time
 }
 
 // all returns each owner's latest watch.
@@ -81,8 +89,25 @@ func (w *Watches) of(team string) *storev1.Watch {
 	return nil
 }
 
+// isOpen reports whether a watch is running, or has a result that needs attention.
 func isOpen(m *storev1.Watch) bool {
-	return m.GetState() == watchRunning || m.GetState() == watchRegressed
+	return m.GetState() == watchRunning || m.GetState() == watchRegressed || isExtended(m)
+}
+
+// isExtended reports whether a watch is done, but still looks for outages and lockouts.
+func isExtended(m *storev1.Watch) bool {
+	return m.GetState() == watchDone && (len(m.GetUnproven())+len(m.GetEarlier())+len(m.GetRestricted()) > 0 ||
+		m.GetUnprovenUntil() != nil)
+}
+
+// latestOf returns the number of an owner's latest revision, or zero.
+func (w *Watches) latestOf(team string) uint64 {
+	for _, r := range w.options.Store.Revisions() {
+		if r.Team == team {
+			return r.Number
+		}
+	}
+	return 0
 }
 
 // revisionOf returns a watch's revision, which is zero if it is not in the history, and whether it is its owner's
@@ -106,7 +131,13 @@ func (w *Watches) Run(ctx context.Context) {
 		if open := slices.DeleteFunc(w.all(), func(m *storev1.Watch) bool { return !isOpen(m) }); len(open) > 0 {
 			w.step(ctx, open)
 			// Store changes must not shorten the interval, which keeps a brief burst of errors from deciding.
-			changed, tick = nil, time.After(max(watchInterval, time.Duration(len(w.options.Fleet.Nodes()))*watchPerNode))
+			pause := max(watchInterval, time.Duration(len(w.options.Fleet.Nodes()))*watchPerNode)
+			if slices.ContainsFunc(open, func(m *storev1.Watch) bool { return m.GetState() == watchRunning }) {
+				changed = nil
+			} else {
+				pause *= unprovenSlowdown
+			}
+			tick = time.After(pause)
 		}
 		select {
 		case <-changed:
@@ -125,7 +156,7 @@ func (w *Watches) step(ctx context.Context, open []*storev1.Watch) {
 		w.progress.Clear()
 		return
 	}
-	sample := sync.OnceValue(func() safe.Samples { return w.options.Ledger.Sample(ctx) })
+	sample := sync.OnceValue(func() traffic.Samples { return w.options.Ledger.Sample(ctx) })
 	for _, m := range open {
 		if m = w.of(m.GetTeam()); !isOpen(m) { // a command has ended it
 			continue
@@ -136,57 +167,170 @@ func (w *Watches) step(ctx context.Context, open []*storev1.Watch) {
 	}
 }
 
-func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() safe.Samples) error {
+func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() traffic.Samples) error {
 	revision, latest := w.revisionOf(m)
 	switch {
 	case revision.Number == 0:
 		return w.removeIfAbandoned(ctx, m)
-	case !latest:
-		return w.endSuperseded(ctx, m)
-	case m.GetState() == watchRegressed:
+	case m.GetState() == watchRegressed && (latest || w.latestOf(m.GetTeam()) == m.GetRegressedUnder()):
 		return nil
+	case !latest && (m.GetState() != watchDone || w.rolledBack(m)):
+		return w.endSuperseded(ctx, m)
 	}
+
 	r, duration := w.running[m.GetTeam()], m.GetDuration().AsDuration()
 	if r == nil || r.id != string(m.GetRollbackId()) {
-		if w.options.Now().Sub(revision.Created) > duration+maxWatchDelay {
+		if m.GetState() == watchRunning && w.options.Now().Sub(revision.Created) > duration+maxWatchDelay {
 			return w.end(ctx, m, watchDone, "the watch was interrupted for too long to resume")
 		}
-		change, err := w.changeOf(m)
+		change, err := w.changeOf(m.GetTeam(), m.GetParent(), m.GetRevision())
 		if err != nil {
 			return w.end(ctx, m, watchDone, "cannot watch the revision: "+err.Error())
 		}
 		if r != nil {
 			w.progress.Delete(r.id)
 		}
-		r = &runningWatch{safe.NewWatch(change, m), string(m.GetRollbackId()), time.Now()}
+		r = &runningWatch{Watch: safe.NewWatch(change, m), change: change, id: string(m.GetRollbackId()), began: time.Now()}
 		w.running[m.GetTeam()] = r
 	}
+
 	samples := sample()
 	if len(samples) == 0 && time.Since(w.options.Presence.ObservingSince()) < nodes.ReconnectTime {
 		r.began = time.Now() // the nodes have not found this leader yet
 	}
+	r.Foreign = w.changedByTeams(m)
 	r.Observe(samples)
 	for _, closed := range w.rollouts.outOfService.InMaintenance() {
 		r.Excuse(closed.GetRoute())
 	}
-	result := r.Judge(func(live, _ []string) *fleetv1.UnreachablePools {
+	reach := func(live, _ []string) *fleetv1.UnreachablePools {
 		return probe(ctx, w.options.Fleet, slices.Sorted(maps.Keys(samples)), &fleetv1.PoolProbe{Live: live})
-	})
+	}
+
+	next := w.pending(m, r)
+	if result := r.Outage(slices.Sorted(maps.Keys(next.GetEarlier())), reach); result.Verdict == judge.Worse {
+		return w.regress(ctx, m, result, appliedAgain)
+	}
+	if m.GetState() == watchDone {
+		return w.extend(ctx, m, next, r, reach)
+	}
+	if result := r.Regression(reach, w.unhealthy()); result.Verdict == judge.Worse {
+		return w.react(ctx, m, r, result)
+	}
+
+	reason, proven, unproven := r.Evidence()
+	if len(next.GetLockedOut()) > 0 {
+		reason, proven, unproven = describeLockout(next.GetLockedOut()), true, nil
+	}
 	left := duration - time.Since(r.began)
-	switch reason := visible.Short(result.Reason, maxReason); {
-	case result.Verdict == judge.Worse:
-		return w.react(ctx, m, r.Obstacle(result), result.Route, reason)
-	case left <= 0:
-		return w.end(ctx, m, watchDone, reason)
+	if left > 0 || r.Confirming() {
+		w.progress.Store(r.id, fmt.Sprintf("%s left; so far, %s", max(left, 0).Round(time.Second), reason))
+		return w.update(ctx, next, m)
+	}
+
+	next.State, next.Reason, next.Unproven, next.Replaced = watchDone, visible.Short(reason, maxReason), unproven, nil
+	if proven || !w.options.Now().Before(next.GetUnprovenUntil().AsTime()) {
+		next.UnprovenUntil, next.Unproven, next.Restricted = nil, nil, next.GetLockedOut()
+	}
+	if !proven {
+		next.Reason = "unproven: " + next.GetReason()
+	}
+	return w.store(ctx, next, m)
+}
+
+// pending returns a copy of m without the routes that need no further attention, and with the current
+// lockouts.
+func (w *Watches) pending(m *storev1.Watch, r *runningWatch) *storev1.Watch {
+	next, now := proto.CloneOf(m), w.options.Now()
+	if latest := w.latestOf(m.GetTeam()); latest != m.GetRevision() && latest != r.sinceUntil {
+		r.since, _ = w.changeOf(m.GetTeam(), m.GetRevision(), latest) // nil if it cannot be compared
+		r.sinceUntil = latest
+	}
+	outdated := func(route string) bool { return r.sinceUntil > 0 && (r.since == nil || r.since.Modifies(route)) }
+	settled := func(route string) bool { return outdated(route) || r.Succeeded(route) }
+
+	next.Unproven = slices.DeleteFunc(next.Unproven, settled)
+	next.Restricted = slices.DeleteFunc(next.Restricted, outdated)
+	maps.DeleteFunc(next.Earlier, func(route string, until *timestamppb.Timestamp) bool {
+		return settled(route) || r.change.Modifies(route) || !now.Before(until.AsTime())
+	})
+
+	if next.LockedOut = r.LockedOut(next.Restricted); len(next.LockedOut) == 0 {
+		next.LockedOutSince = nil
+	} else if next.LockedOutSince == nil {
+		next.LockedOutSince = timestamppb.New(now)
+	}
+	return next
+}
+
+// extend advances a watch that is done. next is the result of pending.
+func (w *Watches) extend(ctx context.Context, m, next *storev1.Watch, r *runningWatch, reach safe.Probe) error {
+	reason, proven, _ := r.Evidence()
+	switch {
+	case next.GetUnprovenUntil() == nil:
+	case proven:
+		next.UnprovenUntil, next.Reason = nil, reason
+	case !w.options.Now().Before(next.GetUnprovenUntil().AsTime()), r.sinceUntil > 0 && len(next.GetUnproven()) == 0:
+		next.UnprovenUntil = nil
+	}
+	if next.GetUnprovenUntil() == nil {
+		next.Unproven, next.Restricted = nil, next.GetLockedOut()
+	}
+
+	switch result := r.Outage(next.GetUnproven(), reach); {
+	case result.Verdict != judge.Worse:
+		return w.update(ctx, next, m)
+	case r.sinceUntil > 0:
+		return w.regress(ctx, m, result, appliedAgain)
+	case r.change.ReplacesCredentials():
+		return w.regress(ctx, m, result, "the revision replaced a certificate or a secret")
 	default:
-		w.progress.Store(string(m.GetRollbackId()), fmt.Sprintf("%s left; so far, %s", left.Round(time.Second), reason))
-		return nil
+		return w.react(ctx, m, r, result)
 	}
 }
 
-func (w *Watches) changeOf(m *storev1.Watch) (*safe.Change, error) {
+// changedByTeams returns a function that reports whether a route's team has applied a config during the
+// cluster's watch m, or nil if none has.
+func (w *Watches) changedByTeams(m *storev1.Watch) func(route string) bool {
+	var names []string
+	for _, r := range w.options.Store.Revisions() {
+		if m.GetTeam() == "" && r.Team != "" && r.Number > m.GetParent() {
+			names = append(names, r.Team)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	return func(route string) bool {
+		return slices.ContainsFunc(names, func(team string) bool { return teams.Owns(team, route) })
+	}
+}
+
+// unhealthy returns a function that reports whether all of a route's backends fail their health checks.
+func (w *Watches) unhealthy() func(route string) bool {
+	routes := sync.OnceValue(func() map[string]bool {
+		rows, _ := w.options.Backends() // status reports the error
+		down := map[string]bool{}
+		for _, row := range rows {
+			others, seen := down[row.GetRoute()]
+			down[row.GetRoute()] = (others || !seen) && row.GetState() == string(operatorv1.BackendUnhealthy)
+		}
+		return down
+	})
+	return func(route string) bool { return routes()[route] }
+}
+
+func describeLockout(routes []string) string {
+	text := "a changed access rule or rate limit rejects nearly all requests to route " + visible.Text(routes[0])
+	if len(routes) > 1 {
+		text += fmt.Sprintf(" and %d more", len(routes)-1)
+	}
+	return text
+}
+
+func (w *Watches) changeOf(team string, from, to uint64) (*safe.Change, error) {
 	revisions := w.rollouts.revisions
-	old, next, err := revisions.pair(m.GetParent(), m.GetRevision())
+	old, next, err := revisions.pair(from, to)
 	if err != nil {
 		return nil, err
 	}
@@ -198,7 +342,7 @@ func (w *Watches) changeOf(m *storev1.Watch) (*safe.Change, error) {
 	if err != nil {
 		return nil, err
 	}
-	return safe.NewChange(before, after, m.GetTeam()), nil
+	return safe.NewChange(before, after, team), nil
 }
 
 // removeIfAbandoned removes a watch whose revision has not become active, unless its apply or its waves are running.
@@ -214,82 +358,52 @@ func (w *Watches) removeIfAbandoned(ctx context.Context, m *storev1.Watch) error
 	if revision, _ := w.revisionOf(m); revision.Number != 0 {
 		return nil
 	}
-	return w.options.Store.ReplaceWatch(ctx, nil, m)
+	return w.options.Store.ReplaceWatch(ctx, resumed(m), m)
+}
+
+// resumed returns the watch that m has replaced, or nil. m may be nil.
+func resumed(m *storev1.Watch) *storev1.Watch {
+	previous := proto.CloneOf(m.GetReplaced())
+	if len(m.GetInherited()) > 0 && previous != nil {
+		previous.Baselines = m.GetBaselines()
+	}
+	return previous
+}
+
+// rolledBack reports whether a watch's own rollback has been stored.
+func (w *Watches) rolledBack(m *storev1.Watch) bool {
+	id, _ := store.ParseRequestID(m.GetRollbackId()) // storeWatch has generated it
+	_, done := w.options.Store.Result(id)
+	return done
 }
 
 // endSuperseded ends a watch whose owner has a later revision. That may be the watch's own rollback, if the leader
 // failed before it could record the result.
 func (w *Watches) endSuperseded(ctx context.Context, m *storev1.Watch) error {
-	id, _ := store.ParseRequestID(m.GetRollbackId()) // storeWatch has generated it
-	if _, done := w.options.Store.Result(id); done {
+	if w.rolledBack(m) {
 		return w.end(ctx, m, watchRolledBack, "the traffic was worse than before: see pyservectl history")
 	}
 	return w.end(ctx, m, watchDone, supersededReason)
 }
 
-// react rolls back a revision that has regressed, or reports why it cannot.
-func (w *Watches) react(ctx context.Context, m *storev1.Watch, obstacle *opens.Opening, route, reason string) error {
-	var refusal string
-	if obstacle != nil {
-		refusal = "that would remove an access restriction, because it " + describeOpening(*obstacle)
-	} else {
-		ctx, _ := audit.Begin(ctx, w.options.Name, identity.RoleControl.String(), "", "Rollback")
-		var err error
-		message := fmt.Sprintf("automatic rollback: revision %d was rolled back: %s", m.GetRevision(), reason)
-		if refusal, err = w.rollBack(ctx, m, w.options.Name, message); errors.Is(err, errWavesRunning) {
-			w.progress.Store(string(m.GetRollbackId()), reason+"; the rollback waits for another owner's waves")
-			return nil
-		} else if err != nil {
-			return err
-		}
-	}
-	if refusal == "" {
-		return w.end(ctx, m, watchRolledBack, reason)
-	}
-	if _, latest := w.revisionOf(m); !latest {
-		return w.endSuperseded(ctx, m)
-	}
-	next := ended(m, watchRegressed, reason+"; not rolled back: "+refusal)
-	next.Route = route
-	return w.store(ctx, next, m)
-}
-
-var errWavesRunning = fmt.Errorf("%w: another revision is being rolled out in waves; try again afterwards", store.ErrInvalid)
-
-// rollBack restores the owner's config from before a watch's revision. refusal is non-empty if nothing was changed.
-func (w *Watches) rollBack(ctx context.Context, m *storev1.Watch, author, message string) (refusal string, err error) {
-	if w.rollouts.waves.BusyReason() != "" {
-		return "", errWavesRunning
-	}
-	op := &operation{
-		Rollouts: w.rollouts, author: author, team: m.GetTeam(), emit: func(*operatorv1.ApplyEvent) {},
-		options: &operatorv1.ApplyOptions{
-			Message: message, RequestId: m.GetRollbackId(), ExpectRevision: m.GetRevision(),
-			Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL, AllowEmpty: true, AllowRemovals: true,
-		},
-	}
-	run := func() (*operatorv1.ApplyResult, error) { return op.rollBack(ctx, m.GetParent()) }
-	if parent, err := op.revisions.get(m.GetParent()); err == nil {
-		if c, err := op.revisions.Of(op.team).config(parent); c == nil && err == nil { // a team's first config
-			run = func() (*operatorv1.ApplyResult, error) {
-				return op.apply(ctx, Document{Data: []byte(emptyConfig), Team: op.team})
-			}
-		}
-	}
-	result, err := run()
-	switch {
-	case result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:
-		return "", err
-	case w.rollouts.waves.BusyReason() != "": // they started while the rollback waited for the lock
-		return "", errWavesRunning
-	}
-	return result.GetReason(), nil
-}
-
+// ended returns a watch with its final result, and without what only a running watch needs.
 func ended(m *storev1.Watch, state storev1.RolloutState, reason string) *storev1.Watch {
-	next := proto.CloneOf(m)
-	next.State, next.Reason, next.Baselines, next.Predecessors, next.Accepted = state, reason, nil, nil, nil
-	return next
+	return &storev1.Watch{
+		Revision: m.GetRevision(), Digest: m.GetDigest(), Parent: m.GetParent(), Team: m.GetTeam(),
+		Duration: m.GetDuration(), RequestId: m.GetRequestId(), RollbackId: m.GetRollbackId(),
+		Inherited: m.GetInherited(), State: state, Reason: reason,
+	}
+}
+
+// update stores a watch that has changed but keeps its state.
+func (w *Watches) update(ctx context.Context, next, previous *storev1.Watch) error {
+	if proto.Equal(next, previous) {
+		return nil
+	}
+	if !isOpen(next) {
+		return w.store(ctx, next, previous)
+	}
+	return w.options.Store.ReplaceWatch(ctx, next, previous)
 }
 
 func (w *Watches) end(ctx context.Context, m *storev1.Watch, state storev1.RolloutState, reason string) error {
@@ -298,10 +412,15 @@ func (w *Watches) end(ctx context.Context, m *storev1.Watch, state storev1.Rollo
 
 // store records the result of a watch. The caller must hold w.stepping.
 func (w *Watches) store(ctx context.Context, next, previous *storev1.Watch) error {
+	if !isOpen(next) {
+		next = ended(next, next.GetState(), next.GetReason())
+	}
 	if err := w.options.Store.ReplaceWatch(ctx, next, previous); err != nil {
 		return err
 	}
-	delete(w.running, next.GetTeam())
+	if !isExtended(next) {
+		delete(w.running, next.GetTeam())
+	}
 	w.progress.Delete(string(next.GetRollbackId()))
 	if next.GetState() != watchDone {
 		w.options.Journal.AddFor(next.GetTeam(), journal.RolloutEnded, journal.Revision(next.GetRevision()), next.GetReason())

@@ -25,7 +25,10 @@ func watchState(m *storev1.Watch) operatorv1.RolloutState {
 func (w *Watches) status(m *storev1.Watch) *operatorv1.RolloutStatus {
 	s := &operatorv1.RolloutStatus{
 		Revision: m.GetRevision(), Team: m.GetTeam(), Watch: true, State: string(watchState(m)), Reason: m.GetReason(),
-		Route: m.GetRoute(),
+		Route: m.GetRoute(), LockedOut: m.GetLockedOut(), LockedOutSince: m.GetLockedOutSince(),
+	}
+	if m.GetState() == watchDone {
+		s.UnprovenUntil = m.GetUnprovenUntil()
 	}
 	if progress, ok := w.progress.Load(string(m.GetRollbackId())); ok && m.GetState() == watchRunning {
 		s.Reason = progress.(string)
@@ -109,13 +112,14 @@ func (w *Watches) change(
 		return nil, context.Cause(ctx)
 	}
 	m := w.of(s.GetTeam())
-	if _, latest := w.revisionOf(m); !latest || !isOpen(m) || m.GetRevision() != s.GetRevision() {
+	if _, latest := w.revisionOf(m); !latest && !promote || !isOpen(m) || m.GetRevision() != s.GetRevision() {
 		return nil, waves.ErrNoRollout
 	}
 	audit.Describe(ctx, "the watch of revision %d", m.GetRevision())
 	next := ended(m, watchDone, promotedReason)
 	if !promote {
-		refusal, err := w.rollBack(ctx, m, author, fmt.Sprintf("rollback: a user aborted the watch of revision %d", m.GetRevision()))
+		message := fmt.Sprintf("rollback: a user aborted the watch of revision %d", m.GetRevision())
+		refusal, err := w.rollBack(ctx, m, author, message, false)
 		if err != nil {
 			return nil, err
 		}

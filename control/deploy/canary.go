@@ -3,33 +3,28 @@ package deploy
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/counts"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
-	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/traffic"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
 const (
-	// roundTimeout limits a round of node queries during a watch, so that one hung node cannot delay the verdict.
+	// roundInterval is the pause between the rounds of a watch. A burst of errors within a few rounds
+	// must not decide.
+	roundInterval = 300 * time.Millisecond
+	// roundTimeout limits a round, so that one hung node cannot delay the verdict.
 	roundTimeout = time.Second
-	// unreadyLimit is how long a canary may be unhealthy, ejected or unconfirmed on a node.
-	unreadyLimit = 5 * time.Second
-	// maxWarmUp limits the first half of the watch, during which the new members may be slow.
-	maxWarmUp = 15 * time.Second
-	// hangLimit is how long the new members may accumulate requests without completing any.
-	hangLimit = 10 * time.Second
-	// fewRequests is the number of pending or rejected requests that is suspicious if no request has succeeded.
-	fewRequests = 3
 )
 
-// watchCanary sends the new members a percentage of the requests, and compares them with the other members. It returns
-// the reason to withdraw them, or "".
-func (d *deployment) watchCanary(ctx context.Context, percent uint32) (reason string, err error) {
+// watchMembers gives the new members a percentage of the requests and then all of them, and compares
+// them with the old ones. It returns the reason to withdraw them, or "".
+func (d *deployment) watchMembers(ctx context.Context, percent uint32) (reason string, err error) {
 	members := d.Stage(d.List(d.Key).GetMembers(), d.Now())
 	pending, active := catalog.Canaries(catalog.EndpointsOf(members), d.Addresses)
 	if len(pending) == 0 || active == 0 {
@@ -37,8 +32,71 @@ func (d *deployment) watchCanary(ctx context.Context, percent uint32) (reason st
 		return "", nil
 	}
 	query := &fleetv1.EndpointQuery{Key: d.Key, Addresses: pending, Traffic: true}
-	w := newCanaryWatch(d.watch, d.servesHTTP())
-	w.begin(d.queryNodes(ctx, query), percent == 100)
+	names, length := catalog.Abbreviate(pending), visible.Duration(d.watch)
+
+	first := d.Ledger.Sample(ctx)
+	past, err := d.baseline(first, first)
+	if err != nil {
+		return "", err
+	}
+	line, hasLatency := fmt.Sprintf("sending 100%% of the requests to %s for %s", names, length), false
+	if percent < 100 {
+		line = fmt.Sprintf("switching to %s; the old members can take over for up to %s", names, length)
+		canary := newCanaryWatch(d.watch, percent, d.queryNodes(ctx, query))
+		if canary.oldFail = mostlyFails(past); !canary.oldFail {
+			text := fmt.Sprintf("sending %d%% of the requests to %s for %s", percent, names, length)
+			if reason, err = d.runPhase(ctx, percent, text, query, canary.observe); reason != "" || err != nil {
+				return reason, err
+			}
+		}
+		if canary.oldFail {
+			d.progress("skipping the canary: most requests to the old members fail")
+		}
+		hasLatency = canary.pair.HasLatency() && !canary.oldFail
+	}
+
+	last := d.Ledger.Sample(ctx)
+	if past, err = d.baseline(first, last); err != nil {
+		return "", err
+	}
+	w := newFullWatch(d.watch, hasLatency, past, d.queryNodes(ctx, query))
+	d.switching = percent < 100
+	reason, err = d.runPhase(ctx, 100, line, query, func(elapsed time.Duration, results reports) (bool, string) {
+		round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(results))*10*time.Millisecond)
+		defer cancel()
+		return w.observe(elapsed, results, d.Ledger.Sample(round))
+	})
+	if reason == "" && err == nil {
+		d.reportEvidence(w)
+	}
+	return reason, err
+}
+
+// baseline returns the recent traffic of the routes that use the service. The traffic between two
+// samples replaces it if that mostly failed.
+func (d *deployment) baseline(first, last traffic.Samples) (traffic.ByRoute, error) {
+	routes, err := d.routes()
+	recent, past := d.Ledger.Baseline(nil, nil), traffic.ByRoute{}
+	recent.UpdateFailing(first, last)
+	for _, name := range routes {
+		past[name] = recent[name]
+	}
+	return past, err
+}
+
+func mostlyFails(routes traffic.ByRoute) bool {
+	var sum counts.Counts
+	for _, u := range routes {
+		sum.Add(u.Counts)
+	}
+	return isFailing(sum)
+}
+
+// runPhase gives the new members a percentage of the requests until observe reports that it is done.
+func (d *deployment) runPhase(
+	ctx context.Context, percent uint32, line string, query *fleetv1.EndpointQuery,
+	observe func(elapsed time.Duration, results reports) (done bool, reason string),
+) (reason string, err error) {
 	err = d.advance(unaudited(), storev1.Deploy_PHASE_WATCHING, func(list *storev1.MemberList) error {
 		list.Members = d.Stage(list.Members, d.Now().Add(d.watch+pendingMargin))
 		list.Deploys[0].CanaryPercent = percent
@@ -47,7 +105,6 @@ func (d *deployment) watchCanary(ctx context.Context, percent uint32) (reason st
 	if err != nil {
 		return "", err
 	}
-	line := fmt.Sprintf("sending %d%% of the requests to %s for %s", percent, catalog.Abbreviate(pending), visible.Duration(d.watch))
 	d.progress(line)
 	d.AddEvent(d.Key, d.record.GetAuthor(), line)
 	if percent == 100 {
@@ -56,148 +113,46 @@ func (d *deployment) watchCanary(ctx context.Context, percent uint32) (reason st
 			return "", err
 		}
 	}
+
 	for began, done := time.Now(), false; !done; {
-		if err := d.pause(ctx); err != nil {
+		if err := d.pause(ctx, roundInterval); err != nil {
 			return "", err
 		}
-		round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(w.last))*10*time.Millisecond)
+		round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(d.Fleet.Nodes()))*10*time.Millisecond)
 		results := d.queryNodes(round, query)
-		if cancel(); !d.Store.IsLeader() {
+		cancel()
+		if !d.Store.IsLeader() {
 			return "", replication.ErrNotLeader
 		}
-		done, reason = w.observe(time.Since(began), results)
-	}
-	if added, old := w.pair.Counts(); reason == "" && percent < 100 && added.Requests == 0 && old.Requests > 0 {
-		d.progress("no request reached the new members, for example because all clients are sticky")
-		return d.watchCanary(ctx, 100)
-	}
-	if reason == "" {
-		d.reportEvidence(w.pair)
+		done, reason = observe(time.Since(began), results)
 	}
 	return reason, context.Cause(ctx)
 }
 
-func (d *deployment) reportEvidence(pair *judge.Pair) {
-	added, old := pair.Counts()
-	counts := fmt.Sprintf("the new members served %d requests (%d failed), the old members %d (%d failed)",
-		added.Requests, added.Errors, old.Requests, old.Errors)
-	if pair.Judge(1, judge.Excess{}).Verdict == judge.Inconclusive {
-		d.warnings = append(d.warnings, "too little traffic to judge: "+counts)
+func (d *deployment) reportEvidence(w *fullWatch) {
+	served, proven := w.evidence()
+	if proven {
+		d.progress("no regression: " + served)
 	} else {
-		d.progress("no regression: " + counts)
+		d.warnings = append(d.warnings, "unproven: too little traffic to judge: "+served)
 	}
 }
 
-// servesHTTP reports whether any route other than a TCP route uses the service.
-func (d *deployment) servesHTTP() bool {
-	active, err := d.Active()
-	if err != nil {
-		return true
-	}
-	for _, route := range active.Routes {
-		if route.GetTcp() == nil && slices.Contains(catalog.ServicesOf(active, route), catalog.ServiceName(d.Key)) {
-			return true
-		}
-	}
-	return false
-}
-
-// sampleTraffic derives the queried endpoints' traffic from the general counters of a 0.3.0 node, which cover only
-// the busiest endpoints.
+// sampleTraffic derives the queried endpoints' traffic from the general counters of a 0.3.0 node, which
+// cover only the busiest endpoints.
 func (s *Deploys) sampleTraffic(ctx context.Context, node string, q *fleetv1.EndpointQuery) (*fleetv1.EndpointTraffic, error) {
 	result, err := s.Fleet.SendCommand(ctx, node, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: 1000}})
-	var queried, others judge.Counts
+	var queried, others counts.Counts
 	for _, b := range result.GetSample().GetBackends() {
 		for _, e := range b.GetEndpoints() {
 			switch {
 			case b.GetAddress() != q.GetKey():
 			case catalog.Change{Addresses: q.GetAddresses()}.Has(e.GetAddress()):
-				queried.Add(judge.CountsOf(e.GetCounts()))
+				queried.Add(counts.Of(e.GetCounts()))
 			default:
-				others.Add(judge.CountsOf(e.GetCounts()))
+				others.Add(counts.Of(e.GetCounts()))
 			}
 		}
 	}
-	message := func(c judge.Counts) *fleetv1.Counts {
-		return &fleetv1.Counts{Requests: c.Requests, Errors: c.Errors, Refused: c.ClientErrors, Buckets: c.Durations}
-	}
-	return &fleetv1.EndpointTraffic{Queried: message(queried), Others: message(others)}, err
-}
-
-// canaryWatch decides from the nodes' reports whether new members are worse than the old ones. It has no clock.
-type canaryWatch struct {
-	length       time.Duration
-	judgeLatency bool
-	pair         *judge.Pair
-	last         map[string]*fleetv1.EndpointTraffic // by node
-	unready      bool                                // some node cannot use the new members
-	since        time.Duration                       // when unready was set
-	oldOpen      uint64                              // the most requests that the old members had in flight
-}
-
-func newCanaryWatch(length time.Duration, judgeLatency bool) *canaryWatch {
-	return &canaryWatch{
-		length: length, judgeLatency: judgeLatency, pair: judge.NewPair(), last: map[string]*fleetv1.EndpointTraffic{},
-	}
-}
-
-// begin takes the reports from before the new members get requests. With usePast, the old members' earlier requests
-// are the baseline.
-func (w *canaryWatch) begin(results map[string]queryResult, usePast bool) {
-	w.count(results)
-	if usePast {
-		for _, t := range w.last {
-			w.pair.Observe(judge.Counts{}, judge.CountsOf(t.GetOthers()))
-		}
-	}
-}
-
-// count adds the attempts since each node's previous report, and returns the new members' requests in flight.
-func (w *canaryWatch) count(results map[string]queryResult) (open uint64) {
-	var added, old judge.Counts
-	var oldOpen uint64
-	for node, r := range results {
-		if r.err != nil {
-			continue
-		}
-		if was := w.last[node]; was != nil {
-			added.Add(judge.CountsOf(r.traffic.GetQueried()).Since(judge.CountsOf(was.GetQueried())))
-			old.Add(judge.CountsOf(r.traffic.GetOthers()).Since(judge.CountsOf(was.GetOthers())))
-		}
-		w.last[node] = r.traffic
-		open, oldOpen = open+r.progress.GetOpen(), oldOpen+r.traffic.GetOthersOpen()
-	}
-	w.pair.Observe(added, old)
-	w.oldOpen = max(w.oldOpen, oldOpen)
-	return open
-}
-
-// observe takes the reports at a time since the watch began. It reports whether the watch is over, and any reason to
-// withdraw the new members.
-func (w *canaryWatch) observe(elapsed time.Duration, results map[string]queryResult) (done bool, reason string) {
-	open, unready := w.count(results), unreadyReason(results)
-	if unready == "" || !w.unready {
-		w.since = elapsed
-	}
-	w.unready = unready != ""
-	var ignored judge.Excess
-	if !w.judgeLatency || elapsed < min(w.length/2, maxWarmUp) {
-		ignored[judge.Slow] = judge.Ignored
-	}
-	added, old := w.pair.Counts()
-	switch r := w.pair.Judge(1, ignored); {
-	case r.Verdict == judge.Worse:
-		return true, r.Reason + " on the old members"
-	case elapsed-w.since >= unreadyLimit:
-		return true, "the new members did not stay healthy (" + unready + ")"
-	case elapsed >= min(w.length, hangLimit) && added.Requests == 0 && old.Requests > 0 && open >= max(fewRequests, 2*w.oldOpen):
-		return true, fmt.Sprintf("the new members responded to none of %d requests", open)
-	case elapsed < w.length || unready != "":
-		return false, ""
-	// Too few requests for a proof, but nothing suggests that the new members work.
-	case added.Good() == 0 && (added.Errors > 0 || added.Requests >= fewRequests) && 2*old.Good() > old.Requests:
-		return true, fmt.Sprintf("none of %d requests succeeded, compared with %d of %d on the old members",
-			added.Requests, old.Good(), old.Requests)
-	}
-	return true, ""
+	return &fleetv1.EndpointTraffic{Queried: queried.Message(), Others: others.Message()}, err
 }

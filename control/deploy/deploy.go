@@ -46,6 +46,7 @@ type deployment struct {
 	watch, wait, drain time.Duration
 	progress           func(line string)
 	warnings           []string
+	switching          bool // the switch has been announced
 }
 
 // Deploy is like [Deploys.Replace], but first compares the new members with the old ones. If they are unhealthy or
@@ -158,13 +159,15 @@ func (d *deployment) evaluate(ctx context.Context) (reason string, err error) {
 	if err != nil || d.watch == 0 {
 		return "", err
 	}
-	return d.watchCanary(ctx, d.record.GetCanaryPercent())
+	return d.watchMembers(ctx, d.record.GetCanaryPercent())
 }
 
 // switchOver activates the new members, and returns the members that they replace. If they were already active, those
 // are the members that the earlier deploy replaced, because it may not have drained them.
 func (d *deployment) switchOver(ctx context.Context) (replaced []string, err error) {
-	d.progress("switching to " + catalog.Abbreviate(d.Addresses))
+	if !d.switching {
+		d.progress("switching to " + catalog.Abbreviate(d.Addresses))
+	}
 	d.announceDrain(ctx, d.Key, d.Others(d.List(d.Key).GetMembers()), d.drain)
 	err = d.advance(context.WithoutCancel(ctx), storev1.Deploy_PHASE_PURGING, func(list *storev1.MemberList) error {
 		if !slices.ContainsFunc(list.Members, d.Names) { // the team may have been deleted
@@ -219,16 +222,29 @@ func (d *deployment) settle(next storev1.Deploy_Phase) (*operatorv1.ChangeMember
 	return response, d.advance(unaudited(), next, nil)
 }
 
+// routes returns the sorted names of the routes that use the service.
+func (d *deployment) routes() ([]string, error) {
+	active, err := d.Active()
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(active.Routes)), func(name string) bool {
+		return !slices.Contains(catalog.ServicesOf(active, active.Routes[name]), catalog.ServiceName(d.Key))
+	}), nil
+}
+
 // purge removes the cached responses of the routes that use the service.
 func (d *deployment) purge() error {
 	active, err := d.Active()
 	if err != nil {
 		return err
 	}
-	routes := slices.DeleteFunc(slices.Sorted(maps.Keys(active.Routes)), func(name string) bool {
-		route := active.Routes[name]
-		return route.GetCache() == nil || !slices.Contains(catalog.ServicesOf(active, route), catalog.ServiceName(d.Key))
-	})
+	routes, err := d.routes()
+	if err != nil {
+		return err
+	}
+
+	routes = slices.DeleteFunc(routes, func(name string) bool { return active.Routes[name].GetCache() == nil })
 	for part := range slices.Chunk(routes, routesPerPurge) {
 		if _, err := d.Purge(unaudited(), &operatorv1.PurgeRequest{Routes: part}, "", d.record.GetAuthor()); err != nil {
 			return fmt.Errorf("purge the cache: %w", err)

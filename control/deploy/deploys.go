@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/backoff"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
+	"github.com/pyserve/pyserve/control/traffic"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -19,6 +20,7 @@ const maxReason = 500
 // Deploys runs deploys on the leader. It is safe for concurrent use.
 type Deploys struct {
 	*catalog.Catalog
+	Ledger *traffic.Ledger
 	// Purge removes cached responses from every node.
 	Purge func(
 		ctx context.Context, m *operatorv1.PurgeRequest, routePrefix, author string,

@@ -3,6 +3,7 @@ package deploy
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -59,10 +60,45 @@ func (s *Deploys) Previous(service string, since time.Time) ([]string, error) {
 			members = list.GetPrevious()
 		}
 	}
+	if err := s.checkWithdrawn(list, members, since); err != nil {
+		return nil, err
+	}
 	if len(members) == 0 {
 		return nil, fmt.Errorf("service %.200q has no previous members: %w", service, ErrNotReplaced)
 	}
 	return members, nil
+}
+
+// alreadyUndone is how long after a withdrawal a rollback probably means the withdrawn deploy.
+const alreadyUndone = 15 * time.Minute
+
+// checkWithdrawn returns an error if a rollback to the members would repeat or undo a withdrawal.
+func (s *Deploys) checkWithdrawn(list *storev1.MemberList, members []string, since time.Time) error {
+	service := catalog.ServiceName(list.GetKey())
+	for _, r := range list.GetDeploys() {
+		if catalog.IsRunning(r) || r.GetRolledBack() && r.GetKind() == kindRollback {
+			continue
+		}
+		if !r.GetRolledBack() || r.GetStarted().AsTime().Before(since) {
+			return nil
+		}
+
+		withdrawn, command := catalog.Abbreviate(r.GetMembers()), "pyservectl deploy "+service+" "+strings.Join(members, " ")
+		switch {
+		case len(members) == 0:
+			command = "there are no earlier members"
+		case slices.ContainsFunc(members, catalog.Change{Addresses: r.GetMembers()}.Has):
+			return fmt.Errorf("the deploy of %s is already undone, and the previous members have those addresses; "+
+				"to deploy them anyway: %s: %w", withdrawn, command, ErrNotReplaced)
+		default:
+			command = "to go further back: " + command
+		}
+		if s.Now().Sub(r.GetEnded().AsTime()) < alreadyUndone {
+			return fmt.Errorf("the deploy of %s is already undone, so keep the serving members running; %s: %w",
+				withdrawn, command, ErrNotReplaced)
+		}
+	}
+	return nil
 }
 
 func summarizeDeploy(service string, r *storev1.Deploy) *operatorv1.DeploySummary {

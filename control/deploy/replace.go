@@ -150,7 +150,7 @@ func (s *Deploys) claim(ctx context.Context, key string) error {
 		case !ending:
 			return fmt.Errorf("another deploy or replacement of %s is in progress: %w", key, ErrNotReplaced)
 		}
-		if err := s.pause(ctx); err != nil {
+		if err := s.pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -170,7 +170,7 @@ func (s *Deploys) awaitHealthy(ctx context.Context, ch catalog.Change, wait time
 		case !time.Now().Before(deadline):
 			return unhealthyError{fmt.Sprintf("new members did not become healthy within %s (%s)", wait, obstacle)}
 		}
-		if err := s.pause(ctx); err != nil {
+		if err := s.pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -185,7 +185,7 @@ func (s *Deploys) unhealthyReason(ctx context.Context, ch catalog.Change) string
 }
 
 // unreadyReason returns the first reason why a node cannot use the queried endpoints, or "".
-func unreadyReason(results map[string]queryResult) string {
+func unreadyReason(results reports) string {
 	if len(results) == 0 {
 		return "no node is connected"
 	}
@@ -219,21 +219,24 @@ func (s *Deploys) awaitDrained(
 		if open == 0 && complete || !time.Now().Before(deadline) {
 			return open, nil
 		}
-		if err := s.pause(ctx); err != nil {
+		if err := s.pause(ctx, pollInterval); err != nil {
 			return open, err
 		}
 	}
 }
 
 // pause waits between query rounds. The delay grows with the cluster size.
-func (s *Deploys) pause(ctx context.Context) error {
+func (s *Deploys) pause(ctx context.Context, least time.Duration) error {
 	select {
 	case <-s.Fleet.Closed():
 		return fleet.ErrClosed
 	default:
-		return backoff.Sleep(ctx, pollInterval+time.Duration(len(s.Fleet.Nodes()))*time.Millisecond)
+		return backoff.Sleep(ctx, least+time.Duration(len(s.Fleet.Nodes()))*time.Millisecond)
 	}
 }
+
+// reports holds the results of a query by node.
+type reports = map[string]queryResult
 
 type queryResult struct {
 	progress *fleetv1.EndpointProgress
@@ -242,9 +245,9 @@ type queryResult struct {
 }
 
 // queryNodes sends a query to every connected node that serves a config, and returns the results by node.
-func (s *Deploys) queryNodes(ctx context.Context, query *fleetv1.EndpointQuery) map[string]queryResult {
+func (s *Deploys) queryNodes(ctx context.Context, query *fleetv1.EndpointQuery) reports {
 	var mu sync.Mutex
-	results := map[string]queryResult{}
+	results := reports{}
 	nodes := slices.DeleteFunc(s.Fleet.Nodes(), func(n fleet.Node) bool {
 		return !n.Connected || n.Applied == nil || n.Status.GetEndpointLists() == nil
 	})

@@ -134,7 +134,7 @@ func (c *Comparison) countRoute(
 		observations[name] = l
 		r.chooseSlow(others[name])
 	}
-	counted := now.Since(n.counts[name]).tally(r.slow)
+	counted := tallyOf(now.Since(n.counts[name]), r.slow)
 	if !n.updated {
 		l.others.add(counted)
 		return

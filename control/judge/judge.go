@@ -1,7 +1,8 @@
-// Package judge decides whether one set of traffic is worse than another, by errors, 4xx responses and latency.
+// Package judge decides whether one set of traffic is worse than another.
 //
-// [Pair] compares two sets, for the watch after an apply and for deploys. [Comparison] applies the same metrics and
-// sequential test to the routes of two groups of nodes, for waves, and corrects for differences between nodes.
+// [Pair] compares two sets, for the watch after an apply and for deploys. [Comparison] applies the same
+// sequential test to the routes of two groups of nodes, for waves, and corrects for differences between
+// nodes.
 //
 // The package is pure: it has no clock, connections or goroutines.
 package judge
@@ -9,34 +10,11 @@ package judge
 import (
 	"time"
 
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	"github.com/pyserve/pyserve/control/counts"
 )
 
 // Counts holds the counters of a set of requests.
-type Counts struct {
-	Requests uint64
-	// Errors counts responses with a status of 500 or more, and responses aborted by a backend. It excludes
-	// requests canceled by the client.
-	Errors uint64
-	// NoResponse is the subset of Errors without a backend response.
-	NoResponse uint64
-	// ClientErrors counts responses with a status of 400 to 499.
-	ClientErrors uint64
-	// Durations is a latency histogram. Every sample has the same buckets, shortest first.
-	Durations []uint64
-}
-
-// CountsOf converts a node's counters. m may be nil.
-func CountsOf(m *fleetv1.Counts) Counts {
-	c := Counts{
-		Requests: m.GetRequests(), Errors: m.GetErrors(), NoResponse: m.GetWithoutResponse(),
-		ClientErrors: m.GetRefused(), Durations: m.GetBuckets(),
-	}
-	if m != nil && m.Failures != nil { // older nodes also count requests canceled by clients
-		c.Errors = m.GetFailures()
-	}
-	return c
-}
+type Counts = counts.Counts
 
 // Sample holds a node's counters since its process started.
 type Sample struct {
@@ -82,7 +60,8 @@ type Metric uint8
 const (
 	// Errors are responses with a status of 500 or more, and responses aborted by a backend.
 	Errors Metric = iota
-	// ClientErrors are responses with a status of 400 to 499.
+	// ClientErrors are the other responses that are not successes: 4xx statuses, equivalent gRPC
+	// statuses and unexpected redirects.
 	ClientErrors
 	// Slow requests took longer than most of the route's requests did before the rollout.
 	Slow

@@ -62,7 +62,7 @@ const pastWeight = 50
 // usual returns the numbers of failed and slow requests that the node's baseline predicts for the named route.
 func (n *node) usual(name string, requests float64, others *history, slow int) tally {
 	t := tally{requests: requests}
-	all, own := others.tally(slow), n.past[name].tally(slow)
+	all, own := tallyOf(others.Counts, slow), tallyOf(n.past[name], slow)
 	for m := range t.bad {
 		average := all.rate(Metric(m))
 		t.bad[m] = requests * (own.bad[m] + pastWeight*average) / (own.requests + pastWeight)

@@ -72,7 +72,7 @@ func newRoute() *route {
 // chooseSlow sets the latency threshold for slow requests once the route has served minHistory requests.
 func (r *route) chooseSlow(others *history) {
 	if r.slow == math.MaxInt && others != nil && others.Requests >= minHistory {
-		r.slow = others.slowBucket()
+		r.slow = slowBucket(others.Durations)
 	}
 }
 
@@ -114,7 +114,7 @@ func (r *route) observe(p *observation, others *history, known bool) {
 	r.recent++
 	var average tally
 	if known {
-		average = others.tally(r.slow)
+		average = tallyOf(others.Counts, r.slow)
 	}
 	for m := range Metric(measures) {
 		expected := p.acceptable(m, &average, r.trend(m, &average))

@@ -26,6 +26,13 @@ const (
 
 func newSequentialTest() sequentialTest { return sequentialTest{reserve: 1} }
 
+// newSingleTest returns a test that needs no further deposit.
+func newSingleTest() sequentialTest {
+	t := newSequentialTest()
+	t.deposit()
+	return t
+}
+
 // deposit moves half of the sequential test's reserve into its capital, so that capital lost in one wave does
 // not delay the verdict in the next wave.
 func (w *sequentialTest) deposit() {

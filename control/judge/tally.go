@@ -1,5 +1,9 @@
 package judge
 
+import (
+	"github.com/pyserve/pyserve/control/counts"
+)
+
 // tally holds a route's counts over a period. Tallies also hold estimates, so the values may be fractional.
 type tally struct {
 	requests   float64
@@ -41,59 +45,11 @@ func (t *tally) share(m Metric) Share {
 	return Share{Bad: uint64(min(t.bad[m], t.requests) + 0.5), Requests: uint64(t.requests + 0.5)}
 }
 
-// Since returns the increase from was to c. If the counters were reset because the route was removed and
-// re-added, Since returns c.
-func (c Counts) Since(was Counts) Counts {
-	if c.Requests < was.Requests {
-		return c
-	}
-	d := Counts{
-		Requests: c.Requests - was.Requests, Errors: difference(c.Errors, was.Errors),
-		ClientErrors: difference(c.ClientErrors, was.ClientErrors),
-		NoResponse:   difference(c.NoResponse, was.NoResponse),
-		Durations:    make([]uint64, len(c.Durations)),
-	}
-	for i, n := range c.Durations {
-		if i < len(was.Durations) {
-			n = difference(n, was.Durations[i])
-		}
-		d.Durations[i] = n
-	}
-	return d
-}
-
-// Good returns the number of requests without a client or server error. Only good requests reflect the
-// traffic distribution, since a single client can cause thousands of errors on one node.
-func (c Counts) Good() uint64 { return difference(c.Requests, c.ClientErrors+c.Errors) }
-
-// difference returns now - was, or zero if the counter has decreased.
-func difference(now, was uint64) uint64 {
-	if now < was {
-		return 0
-	}
-	return now - was
-}
-
-// Add adds more to c.
-func (c *Counts) Add(more Counts) {
-	c.Requests += more.Requests
-	c.Errors += more.Errors
-	c.NoResponse += more.NoResponse
-	c.ClientErrors += more.ClientErrors
-	if len(c.Durations) < len(more.Durations) {
-		c.Durations = append(c.Durations, make([]uint64, len(more.Durations)-len(c.Durations))...)
-	}
-	for i, n := range more.Durations {
-		c.Durations[i] += n
-	}
-}
-
-// tally converts c to a tally, counting latency buckets at index slow and above as Slow.
-func (c Counts) tally(slow int) tally {
+// tallyOf converts c to a tally, counting latency buckets at index slow and above as Slow.
+func tallyOf(c Counts, slow int) tally {
 	t := tally{requests: float64(c.Requests), noResponse: float64(c.NoResponse)}
-	t.bad[Errors], t.bad[ClientErrors] = float64(c.Errors), float64(c.ClientErrors)
-	for i := slow; i < len(c.Durations); i++ {
-		t.bad[Slow] += float64(c.Durations[i])
+	t.bad = [measures]float64{
+		Errors: float64(c.Errors), ClientErrors: float64(c.ClientErrors), Slow: float64(c.Durations.From(slow)),
 	}
 	return t
 }
@@ -104,16 +60,11 @@ const rareShare = 0.1
 // which a threefold slowdown, which shifts requests by about one bucket, would increase the fraction of slow
 // requests most. Fractions below rareShare are treated as rareShare, since a node may receive too few requests
 // to measure them.
-func (c Counts) slowBucket() int {
-	var all uint64
-	for _, n := range c.Durations {
-		all += n
-	}
-	best, most := len(c.Durations), 1.0
-	longer := 0.0
-	for i := len(c.Durations) - 1; i > 0; i-- {
-		longer += float64(c.Durations[i]) / float64(all)
-		if change := (longer + float64(c.Durations[i-1])/float64(all)) / max(longer, rareShare); change > most {
+func slowBucket(h counts.Histogram) int {
+	all, best, most := float64(h.From(0)), len(h), 1.0
+	for i := len(h); i > 0; i-- {
+		longer := float64(h.From(i)) / all
+		if change := (longer + float64(h[i-1])/all) / max(longer, rareShare); change > most {
 			best, most = i, change
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 // checkCRLs reports expired revocation lists. Nodes still enforce them.
@@ -57,5 +58,22 @@ func (u *update) checkLogins() {
 			Title:  "Logins to route " + route + " are failing",
 			Detail: fmt.Sprintf("%d of the last %d failed: %s", failed, len(logins), logins[last].GetFailure()),
 		})
+	}
+}
+
+// checkLockouts reports the routes whose changed restrictions reject nearly all requests.
+func (u *update) checkLockouts(w *operatorv1.RolloutStatus) {
+	for _, route := range w.GetLockedOut() {
+		f := &Finding{
+			Kind: LockedOut, Subject: route, Routes: []string{route}, Severity: Critical,
+			Since: w.GetLockedOutSince(), Requests: u.Traffic.GetRoutes()[route].GetRequests(),
+			Title: "Route " + route + " rejects nearly all requests",
+			Detail: "an access rule or rate limit has changed; " +
+				"if that is intended, run pyservectl rollout promote, and otherwise pyservectl rollback",
+		}
+		if u.age(w.GetLockedOutSince()) > trendLifetime {
+			f.Severity, f.Notice = Warning, true
+		}
+		u.add(f)
 	}
 }

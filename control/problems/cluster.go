@@ -165,6 +165,18 @@ func (u *update) checkNodes() {
 	}
 }
 
+// missedDelay outlasts a node's reconnection.
+const missedDelay = 5 * time.Second
+
+func (u *update) checkMissed() {
+	for _, name := range slices.Sorted(maps.Keys(u.Missed)) {
+		u.addAfter(missedDelay, &Finding{
+			Kind: NodeOutdated, Subject: name, Severity: Warning, Title: "Node " + name + " has missed " + u.Missed[name],
+			Detail: "it may still serve what was replaced; reconnect it, stop it, or take it out of the load balancer",
+		})
+	}
+}
+
 func (u *update) checkConfigFiles() {
 	for _, name := range slices.Sorted(maps.Keys(u.ConfigFiles)) {
 		u.add(&Finding{
@@ -230,11 +242,16 @@ func (u *update) checkRollout() {
 
 func (u *update) checkWatches() {
 	for _, w := range u.Watches {
+		u.checkLockouts(w)
 		number := w.GetRevision()
 		f := &Finding{Kind: Rollout, Subject: fmt.Sprint("revision ", number), Revision: number, Detail: w.GetReason()}
 		switch state := w.RolloutState(); {
 		case state == operatorv1.RolloutWatching:
 			f.Severity, f.Notice, f.Title = Info, true, fmt.Sprintf("Revision %d is being watched", number)
+		case w.GetUnprovenUntil() != nil:
+			f.Severity, f.Notice, f.Title = Info, true, fmt.Sprintf("Revision %d is unproven", number)
+			f.Detail = "it has had too little traffic; a changed route that fails is rolled back until " +
+				formatTime(w.GetUnprovenUntil())
 		case state == operatorv1.RolloutRolledBack && u.Status.GetRevision() <= number+1:
 			f.Severity, f.Notice, f.Title = Warning, true, fmt.Sprintf("Revision %d was rolled back", number)
 		case state == operatorv1.RolloutRegressed:

@@ -35,7 +35,8 @@ const (
 
 var severities = []string{Critical, Warning, Info}
 
-// Kinds of problems. RouteFailing, UnmatchedRequests, Gossip, SiteNotReplicated and Rollout can also be notices.
+// Kinds of problems. RouteFailing, LockedOut, UnmatchedRequests, Gossip, SiteNotReplicated and Rollout
+// can also be notices.
 const (
 	NoLeader          = "no_leader"
 	QuorumAtRisk      = "quorum_at_risk"
@@ -45,6 +46,8 @@ const (
 	RouteDown         = "route_down"
 	RouteFailing      = "route_failing"
 	LoginFailing      = "login_failing"
+	LockedOut         = "locked_out"
+	NodeOutdated      = "node_outdated"
 	UnmatchedRequests = "unmatched_requests"
 	Maintenance       = "maintenance"
 	DiscoveryStale    = "discovery_stale"
@@ -76,7 +79,7 @@ var problemKinds = map[string][]string{
 	UnmatchedRequests: {Critical}, Maintenance: {Warning}, DiscoveryStale: {Warning}, Gossip: {Warning},
 	SiteFilesMissing: {Critical}, SiteNotReplicated: {Warning}, ConfigFile: {Warning}, CheckFailed: {Warning},
 	Rollout: {Critical}, QuorumAtRisk: {Warning}, Replication: {Warning}, RestoredCopy: {Warning},
-	LoginFailing: {Critical},
+	LoginFailing: {Critical}, LockedOut: {Critical}, NodeOutdated: {Warning},
 }
 
 // listings has the command that lists all subjects of a kind, if it is not "get routes".
@@ -84,7 +87,7 @@ var listings = map[string]string{
 	Certificate: "get certificates", RouteDown: "get backends", Maintenance: "maintenance", DiscoveryStale: "get backends",
 	Endpoint: "get backends", BackendErrors: "top", RouteFailing: "top", Latency: "top", Gossip: "get nodes", Node: "get nodes",
 	SiteFilesMissing: "get nodes", SiteNotReplicated: "get controls", QuorumAtRisk: "get controls",
-	Replication: "get controls",
+	Replication: "get controls", NodeOutdated: "get nodes",
 }
 
 // State is what is known about a cluster at one time. Only Now is required: a rule is skipped if its input is
@@ -110,6 +113,8 @@ type State struct {
 	// gossip address of each control node.
 	Unreachable   map[string][]string
 	ControlGossip map[string]string
+	// Missed holds the rollback or deploy that a node has missed, by node.
+	Missed map[string]string
 	// Logins holds the latest logins on the connected nodes.
 	Logins []*fleetv1.Login
 	// Standby is why a restored cluster leaves the original alone, or "".
@@ -188,6 +193,7 @@ func (m *Monitor) Update(s *State) []*Finding {
 	u.checkTrends()
 	u.checkEndpoints()
 	u.checkNodes()
+	u.checkMissed()
 	u.checkGossip()
 	u.checkSites()
 	u.checkConfigFiles()

@@ -71,11 +71,14 @@ func (b baseline) quantile(q float64, route string, value func(*operatorv1.Rates
 }
 
 var (
-	requests = (*operatorv1.Rates).GetRequests
-	refused  = (*operatorv1.Rates).GetRefused
+	requests  = (*operatorv1.Rates).GetRequests
+	refused   = (*operatorv1.Rates).GetRefused
+	redirects = (*operatorv1.Rates).GetRedirects
 )
 
-func succeeded(r *operatorv1.Rates) float32 { return r.GetRequests() - r.GetRefused() - r.GetErrors() }
+func succeeded(r *operatorv1.Rates) float32 {
+	return r.GetRequests() - r.GetRefused() - r.GetErrors() - r.GetRedirects()
+}
 
 // exceeds reports whether the rate high is above low by more than chance explains: by three standard deviations
 // of a Poisson process with the rate low.
@@ -96,6 +99,7 @@ func (u *update) checkTrends() {
 		}
 		u.checkLatency(name)
 		u.checkClientErrors(name)
+		u.checkRedirects(name)
 		if !unmatched && !dropped && u.routes[name] != nil {
 			u.checkDrop(name)
 		}
@@ -119,6 +123,27 @@ func (u *update) checkClientErrors(route string) {
 		Title:  formatShare(refused(now), requests(now)) + " of requests to " + route + " get a 4xx status",
 		Detail: "such requests used to succeed; see pyservectl why " + quote(route),
 	})
+}
+
+// checkRedirects reports a route whose successes have turned into redirects. In a loop, each request
+// causes several; otherwise the application may have moved.
+func (u *update) checkRedirects(route string) {
+	now, b := u.Traffic.GetRoutes()[route], u.baseline(RouteFailing, route)
+	usual, before := b.quantile(0.5, route, succeeded), b.quantile(0.5, route, redirects)
+	if redirects(now) < 9*succeeded(now) || succeeded(now) > usual/2 || !u.exceeds(usual, succeeded(now)) ||
+		!u.exceeds(redirects(now), before) || u.next[key{RouteFailing, route}] != nil {
+		return
+	}
+
+	f := &Finding{
+		Kind: RouteFailing, Subject: route, Routes: []string{route}, Severity: Critical, Requests: usual,
+		Title:  formatShare(redirects(now), requests(now)) + " of requests to " + route + " are redirected",
+		Detail: "such requests used to succeed, so this may be a redirect loop",
+	}
+	if redirects(now) < 2*(usual+before) {
+		f.Severity, f.Notice = Warning, true
+	}
+	u.add(f)
 }
 
 // matched returns the requests per second of a route, or of all routes if route is empty.

@@ -94,7 +94,7 @@ func (s *Store) prepare(p *Proposal) (*storev1.CommitRevision, error) {
 	}
 	m := &storev1.Revision{
 		Release: proto.CloneOf(p.Release), Parent: p.Parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(s.now()),
-		Team: p.Team,
+		Team: p.Team, Restores: p.Restores,
 	}
 	s.machine.mu.RLock()
 	revision, err := s.machine.state.checkNext(m)
@@ -180,6 +180,8 @@ type Revision struct {
 	Created time.Time
 	// Team is the team whose config changed, or empty for the cluster's config.
 	Team string
+	// Restores is the revision that an automatic rollback has restored, or zero.
+	Restores uint64
 	// Release is the signed statement that nodes verify. It is nil in a summary and must not be modified.
 	Release *fleetv1.Release
 	// Active is set if this was the newest revision when it was read.
@@ -205,8 +207,9 @@ type Proposal struct {
 	// Document is the bundle's source config, if any.
 	Document []byte
 	Author   string
-	// Team has the same meaning as in [Revision].
-	Team string
+	// Team and Restores have the same meaning as in [Revision].
+	Team     string
+	Restores uint64
 	// Message optionally describes the change.
 	Message string
 	// Request makes retries idempotent. If zero, a random ID is used.
@@ -220,7 +223,7 @@ func (r *Revision) toProto() *storev1.Revision {
 	}
 	return &storev1.Revision{
 		Release: release, Parent: r.Parent, Author: r.Author, Message: r.Message, Created: timestamppb.New(r.Created),
-		Team: r.Team,
+		Team: r.Team, Restores: r.Restores,
 	}
 }
 
@@ -236,6 +239,7 @@ func revisionFrom(m *storev1.Revision) (Revision, error) {
 	r := Revision{
 		Number: m.GetRelease().GetRevision(), Digest: digest, Parent: m.GetParent(),
 		Author: m.GetAuthor(), Message: m.GetMessage(), Created: created, Release: m.GetRelease(), Team: m.GetTeam(),
+		Restores: m.GetRestores(),
 	}
 	return r, r.check()
 }

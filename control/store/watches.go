@@ -53,3 +53,24 @@ func (s *Store) putWatch(ctx context.Context, team string, m *storev1.Watch, pre
 	}
 	return s.PutEntry(ctx, watchPrefix+team, value, previous)
 }
+
+// routeUseKey is the key of the record of the routes with recent traffic.
+const routeUseKey = rolloutPrefix + "use"
+
+// RouteUse returns the record of the routes with recent traffic, which is empty if none is stored.
+func (s *Store) RouteUse() (*storev1.RouteUse, error) {
+	m := &storev1.RouteUse{}
+	if err := proto.Unmarshal(s.Entry(routeUseKey), m); err != nil {
+		return nil, fmt.Errorf("read entry %q: %w", routeUseKey, err)
+	}
+	return m, nil
+}
+
+// PutRouteUse replaces the record of the routes with recent traffic.
+func (s *Store) PutRouteUse(ctx context.Context, m *storev1.RouteUse) error {
+	value, err := proto.Marshal(m)
+	if err != nil {
+		return fmt.Errorf("encode route use: %w", err)
+	}
+	return s.PutEntry(ctx, routeUseKey, value, s.Entry(routeUseKey))
+}

@@ -1,9 +1,10 @@
-// Package safe makes the decisions of the safe strategy: [Change.Predict] finds the harm that a config would cause,
-// and [Watch] compares the traffic after an apply with the traffic before, which [Ledger] records. Package apply
-// queries the nodes, stores the watch and rolls back.
+// Package safe makes the decisions of the safe strategy: [Change.Predict] finds the harm that a config
+// would cause, and [Watch] has package judge compare the traffic after an apply with the traffic before.
+// Package apply queries the nodes, stores the watch and rolls back.
 package safe
 
 import (
+	"bytes"
 	"maps"
 	"net/http"
 	"slices"
@@ -22,24 +23,29 @@ const Unrouted = "none"
 
 // Change is the difference between the served resources of two revisions.
 type Change struct {
-	before, after   *model.Resources
-	beforeByKey     map[string]*resourcev1.Route
-	afterNames      map[string]string // by route key
-	team            string
-	listenerChanged bool
-	discovered      map[string]bool // the discovery keys before the change
+	before, after               *model.Resources
+	beforeByKey                 map[string]*resourcev1.Route
+	afterNames                  map[string]string // by route key
+	beforeNames                 map[string]string // by route key
+	remaining                   []string          // the owner's routes that have a successor, sorted
+	team                        string
+	changedListeners            []string
+	certificatesChanged, hasTLS bool
+	discovered                  map[string]bool // the discovery keys before the change
 
 	// Reopens returns what a rollback of the change would open.
-	Reopens   func() []opens.Opening
-	tightened func() map[string]bool // the routes whose access rules reject more requests
+	Reopens func() []opens.Opening
+	// newHealthChecks and rematched return the remaining routes with another health check or match.
+	newHealthChecks, rematched func() []string
+	tightened                  func() map[string]bool // the routes whose access rules reject more requests
 }
 
 // NewChange returns the change that a team made, or the cluster's owner if team is empty.
 func NewChange(before, after *model.Resources, team string) *Change {
 	c := &Change{
 		before: before, after: after, team: team, discovered: map[string]bool{},
-		beforeByKey: model.RoutesByKey(before.Routes),
 	}
+	c.beforeByKey, c.beforeNames = model.IndexRoutes(before.Routes)
 	_, c.afterNames = model.IndexRoutes(after.Routes)
 	c.Reopens = sync.OnceValue(func() []opens.Opening { return opens.Find(after, before) })
 	c.tightened = sync.OnceValue(func() map[string]bool {
@@ -50,9 +56,21 @@ func NewChange(before, after *model.Resources, team string) *Change {
 		return routes
 	})
 
+	c.newHealthChecks = c.successors(func(route string) bool { return c.changesHealthCheck(c.successor(route)) })
+	c.rematched = c.successors(c.removes)
+	for _, name := range slices.Sorted(maps.Keys(before.Routes)) {
+		if c.owns(name) && c.successor(name) != "" {
+			c.remaining = append(c.remaining, name)
+		}
+	}
+
+	c.certificatesChanged = !maps.EqualFunc(before.Certificates, after.Certificates, equal)
 	old := before.Listeners()
 	for name, l := range after.Listeners() {
-		c.listenerChanged = c.listenerChanged || old[name] != nil && !proto.Equal(old[name], l)
+		c.hasTLS = c.hasTLS || model.HasTLS(l)
+		if old[name] != nil && (!proto.Equal(old[name], l) || c.certificatesChanged && model.HasTLS(l)) {
+			c.changedListeners = append(c.changedListeners, name)
+		}
 	}
 	for _, pool := range before.Pools {
 		for _, b := range pool.GetBackends() {
@@ -64,34 +82,103 @@ func NewChange(before, after *model.Resources, team string) *Change {
 
 func (c *Change) owns(route string) bool { return c.team == "" || teams.Owns(c.team, route) }
 
-// affects reports whether the change adds, removes or modifies a route, its pools or a listener.
-func (c *Change) affects(route string) bool {
-	a, b := c.before.Routes[route], c.after.Routes[route]
-	if !c.owns(route) || a == nil && b == nil {
-		return false
-	}
-	return c.listenerChanged || !proto.Equal(a, b) || slices.ContainsFunc(poolsOf(b), func(pool string) bool {
-		return !proto.Equal(c.before.Pools[pool], c.after.Pools[pool])
+func equal[M proto.Message](a, b M) bool { return proto.Equal(a, b) }
+
+// successor returns the name of the route with a former route's match or name, or "".
+func (c *Change) successor(route string) string {
+	return counterpart(route, c.before, c.after, c.afterNames)
+}
+
+// successors returns a function that lists the successors of the selected routes, and does so once.
+func (c *Change) successors(selects func(route string) bool) func() []string {
+	return sync.OnceValue(func() (routes []string) {
+		for _, name := range c.remaining {
+			if selects(name) {
+				routes = append(routes, c.successor(name))
+			}
+		}
+		return routes
 	})
 }
 
-// poolsOf returns the names of the pools that receive a route's requests. r may be nil.
-func poolsOf(r *resourcev1.Route) (names []string) {
-	for _, part := range r.GetSplit() {
+// predecessor is the inverse of successor.
+func (c *Change) predecessor(route string) string {
+	return counterpart(route, c.after, c.before, c.beforeNames)
+}
+
+func counterpart(route string, from, to *model.Resources, byKey map[string]string) string {
+	if to.Routes[route] != nil {
+		return route
+	}
+	if r := from.Routes[route]; r != nil {
+		return byKey[model.RouteKey(r)]
+	}
+	return ""
+}
+
+// affects reports whether the change modifies a route, or a listener or certificate that it uses.
+func (c *Change) affects(route string) bool {
+	return c.Modifies(route) || c.affectsConnections(route)
+}
+
+// Modifies reports whether the change adds, removes or modifies a route or its pools.
+func (c *Change) Modifies(route string) bool {
+	a, b := c.before.Routes[route], c.after.Routes[route]
+	return c.owns(route) && (!proto.Equal(a, b) || slices.ContainsFunc(poolsOf(c.after, route), func(pool string) bool {
+		return !proto.Equal(c.before.Pools[pool], c.after.Pools[pool])
+	}))
+}
+
+// affectsConnections reports whether the change modifies a listener or certificate that a route uses.
+func (c *Change) affectsConnections(route string) bool {
+	r := c.after.Routes[route]
+	return r != nil && c.owns(route) && slices.ContainsFunc(c.changedListeners, func(name string) bool {
+		// The main listener also holds the settings of all listeners.
+		return name == model.ListenerName || model.Serves(name, c.after.FurtherListeners[name], r)
+	})
+}
+
+// ReplacesCredentials reports whether the change replaces a certificate or a secret, whose old value may
+// be expired or revoked by now.
+func (c *Change) ReplacesCredentials() bool {
+	for name := range c.before.Files {
+		if c.after.Files[name] == nil {
+			return true
+		}
+	}
+	for name, pool := range c.before.Pools {
+		next := c.after.Pools[name].GetTls().GetKeyPem()
+		if key := pool.GetTls().GetKeyPem(); len(key) > 0 && len(next) > 0 && !bytes.Equal(key, next) {
+			return true
+		}
+	}
+	return c.certificatesChanged && len(c.before.Certificates) > 0 || !c.after.Secrets.Cover(c.before.Secrets)
+}
+
+// changesHealthCheck reports whether a remaining route gets another health check.
+func (c *Change) changesHealthCheck(route string) bool {
+	a, b := poolsOf(c.before, c.predecessor(route)), poolsOf(c.after, route)
+	return c.owns(route) && len(a) > 0 && len(b) > 0 &&
+		!proto.Equal(c.before.Pools[a[0]].GetHealthCheck(), c.after.Pools[b[0]].GetHealthCheck())
+}
+
+// poolsOf returns the names of the pools with backends that receive a route's requests.
+func poolsOf(r *model.Resources, route string) (names []string) {
+	for _, part := range r.Routes[route].GetSplit() {
 		if part.GetWeight() > 0 {
 			names = append(names, part.GetPool())
 		}
 	}
-	if len(r.GetSplit()) == 0 && r.GetPool() != "" {
-		names = append(names, r.GetPool())
+	if len(r.Routes[route].GetSplit()) == 0 {
+		names = append(names, r.Routes[route].GetPool())
 	}
-	return names
+	return slices.DeleteFunc(names, func(name string) bool { return len(r.Pools[name].GetBackends()) == 0 })
 }
 
 // backendsOf returns the addresses of the backends that receive a route's requests.
 func backendsOf(r *model.Resources, route string) map[string]bool {
 	addresses := map[string]bool{}
-	for _, pool := range poolsOf(r.Routes[route]) {
+	for _, pool := range poolsOf(r, route) {
 		for _, b := range r.Pools[pool].GetBackends() {
 			if b.GetWeight() > 0 {
 				addresses[model.BackendAddress(b)] = true

@@ -7,9 +7,12 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/site"
+	"github.com/pyserve/pyserve/control/traffic"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -35,52 +38,131 @@ type flow struct {
 	retires bool
 }
 
-// Prediction is the expected effect of a change on recent requests.
+// Prediction is the expected effect of a change.
 type Prediction struct {
-	harmed []flow // busiest first
+	// Warnings describe what may be intended, or harms no known client.
+	Warnings []string
+
+	harmed  []flow // busiest first
+	defects []defect
 	// predecessors maps each route that takes over requests to the route from which it takes the most.
 	predecessors map[string]string
+	accepted     []string
 }
 
 // Probe reports which of the given pools, of the active and the prepared revision, have no reachable backend.
 // It returns nil if that is unknown.
 type Probe func(live, prepared []string) *fleetv1.UnreachablePools
 
-// Predict finds the recent successful requests that the change would harm.
-func (c *Change) Predict(replay *fleetv1.Replay, past Traffic, probe Probe) *Prediction {
-	p, flows := &Prediction{predecessors: map[string]string{}}, c.flows(replay, past)
-	var live, prepared []string
-	for _, f := range flows {
-		if f.from != f.to && f.to != Unrouted && p.predecessors[f.to] == "" {
-			p.predecessors[f.to] = f.from
+// Facts are what is known besides the two configs.
+type Facts struct {
+	Now    time.Time
+	Replay *fleetv1.Replay // may be nil
+	Past   traffic.ByRoute
+	Use    Use
+	Probe  Probe
+	// Manifest returns the files of a site, or nil.
+	Manifest func(site.ID) *site.Manifest
+}
+
+func (f Facts) hasTraffic(route string) bool {
+	return route != "" && (f.Past[route].Good() > 0 || f.Use.Used(route, f.Now))
+}
+
+// Predict finds the recent successful requests that the change would harm, and the routes that it would
+// break.
+func (c *Change) Predict(f Facts) *Prediction {
+	p, flows := &Prediction{predecessors: map[string]string{}}, c.flows(f.Replay, f.Past)
+	for _, one := range flows {
+		if one.from != one.to && one.to != Unrouted && p.predecessors[one.to] == "" {
+			p.predecessors[one.to] = one.from
 		}
 	}
-	flows = slices.DeleteFunc(flows, func(f flow) bool { return f.requests < 0.5 })
-	for _, f := range flows {
-		if (f.harm != "" || !c.keepsBackends(f.from, f.to)) && max(len(live), len(prepared)) < maxProbed {
-			live, prepared = append(live, poolsOf(c.before.Routes[f.from])...), append(prepared, poolsOf(c.after.Routes[f.to])...)
+
+	flows = slices.DeleteFunc(flows, func(one flow) bool { return one.requests < 0.5 })
+	defects := c.addHarm(p, flows, f)
+	c.addDefects(p, slices.Concat(defects, c.defects(f), c.lostMatches(f)), f)
+	p.Warnings = append(p.Warnings, c.takeovers(f)...)
+	return p
+}
+
+// PredictRollback is like Predict for an automatic rollback, which may take away what the change has
+// added, but must break no remaining route.
+func (c *Change) PredictRollback(f Facts) *Prediction {
+	p := &Prediction{}
+	c.addDefects(p, append(c.addHarm(p, nil, f), c.defects(f)...), f)
+	return p
+}
+
+// addHarm probes the backends that change, and adds the harmed flows to p. It returns the remaining
+// routes that lose their last reachable backend.
+func (c *Change) addHarm(p *Prediction, flows []flow, f Facts) (defects []defect) {
+	withTraffic := len(flows)
+	for _, used := range []bool{true, false} {
+		for _, name := range c.remaining {
+			if to := c.successor(name); f.hasTraffic(name) == used && !c.keepsBackends(name, to) {
+				flows = append(flows, flow{from: name, to: to})
+			}
+		}
+	}
+
+	live, prepared := map[string]bool{}, map[string]bool{}
+	for _, one := range flows {
+		if (one.harm != "" || !c.keepsBackends(one.from, one.to)) && max(len(live), len(prepared)) < maxProbed {
+			addAll(live, poolsOf(c.before, one.from))
+			addAll(prepared, poolsOf(c.after, one.to))
 		}
 	}
 	var unreachable *fleetv1.UnreachablePools
-	if len(live)+len(prepared) > 0 {
-		unreachable = probe(live, prepared)
+	if len(prepared) > 0 || len(live) > 0 && withTraffic > 0 {
+		unreachable = f.Probe(slices.Sorted(maps.Keys(live)), slices.Sorted(maps.Keys(prepared)))
 	}
+
 	var retired flow
-	for _, f := range flows {
-		if failure := failureOf(poolsOf(c.after.Routes[f.to]), unreachable.GetPrepared()); failure != "" && f.harm == "" {
-			f.harm = "have no reachable backend (" + failure + ")"
+	for i, one := range flows {
+		if failure := failureOf(poolsOf(c.after, one.to), unreachable.GetPrepared()); failure != "" && one.harm == "" {
+			one.harm = "have no reachable backend (" + failure + ")"
 		}
-		if f.harm == "" || failureOf(poolsOf(c.before.Routes[f.from]), unreachable.GetLive()) != "" {
-			continue
-		}
-		if p.harmed = append(p.harmed, f); f.retires {
-			retired.requests, retired.share = retired.requests+f.requests, retired.share+f.share
+		switch {
+		case one.harm == "" || failureOf(poolsOf(c.before, one.from), unreachable.GetLive()) != "":
+		case i >= withTraffic:
+			defects = append(defects, defect{route: one.from, harm: one.harm})
+		case one.retires:
+			retired.requests, retired.share = retired.requests+one.requests, retired.share+one.share
+			fallthrough
+		default:
+			p.harmed = append(p.harmed, one)
 		}
 	}
 	if retired.requests < fewRequests || retired.requests < manyRequests && retired.share < noticeableShare {
-		p.harmed = slices.DeleteFunc(p.harmed, func(f flow) bool { return f.retires })
+		p.harmed = slices.DeleteFunc(p.harmed, func(one flow) bool { return one.retires })
 	}
-	return p
+	return defects
+}
+
+func addAll(set map[string]bool, names []string) {
+	for _, name := range names {
+		set[name] = true
+	}
+}
+
+// addDefects adds defects to p, as harm or as warnings. It skips the routes whose harm p already has.
+func (c *Change) addDefects(p *Prediction, defects []defect, f Facts) {
+	harmed := map[string]bool{}
+	for _, one := range p.harmed {
+		harmed[one.from] = true
+		p.accepted = append(p.accepted, one.to)
+	}
+
+	for _, d := range defects {
+		switch {
+		case harmed[d.route]:
+		case d.certain || f.hasTraffic(d.route):
+			p.defects, p.accepted = append(p.defects, d), append(p.accepted, c.successor(d.route))
+		case len(p.Warnings) < maxProbed:
+			p.Warnings = append(p.Warnings, fmt.Sprintf("route %s, which has had no traffic for a day, would %s", d.route, d.harm))
+		}
+	}
 }
 
 // failureOf returns one of the pools' errors if all of them are unreachable, or else "".
@@ -94,9 +176,12 @@ func failureOf(pools []string, unreachable map[string]string) (failure string) {
 }
 
 // flows returns the flows that the change affects, busiest first.
-func (c *Change) flows(replay *fleetv1.Replay, past Traffic) (flows []flow) {
+func (c *Change) flows(replay *fleetv1.Replay, past traffic.ByRoute) (flows []flow) {
 	var all, own float64
 	for route, u := range past {
+		if route == traffic.Handshakes {
+			continue
+		}
 		if all += float64(u.Requests); c.owns(route) {
 			own += float64(u.Good())
 		}
@@ -186,34 +271,37 @@ func (c *Change) tcpSuccessor(route string) string {
 func (p *Prediction) Harm() string {
 	var parts []string
 	share := 0.0
-	for i, f := range p.harmed {
-		if share += f.share; i < maxNamed {
-			subject := "requests to route " + f.from
-			if f.from == Unrouted {
-				subject = "redirected requests"
-			}
-			parts = append(parts, subject+" would "+f.harm)
+	for _, f := range p.harmed {
+		subject := "requests to route " + f.from
+		if f.from == Unrouted {
+			subject = "redirected requests"
 		}
+		parts, share = append(parts, subject+" would "+f.harm), share+f.share
 	}
-	if parts == nil {
+	for _, d := range p.defects {
+		parts = append(parts, "route "+d.route+" would "+d.harm)
+	}
+
+	switch {
+	case parts == nil:
 		return ""
+	case len(p.defects) > 0:
+		return "this would harm clients: " + abbreviate(parts)
+	case share < 0.01:
+		return fmt.Sprintf("this would harm %.2g%% of the recent successful requests: %s", 100*share, abbreviate(parts))
 	}
-	if more := len(p.harmed) - maxNamed; more > 0 {
-		parts = append(parts, fmt.Sprintf("and %d more", more))
-	}
-	percent := fmt.Sprintf("%.0f%%", 100*min(share, 1))
-	if share < 0.01 {
-		percent = fmt.Sprintf("%.2g%%", 100*share)
-	}
-	return fmt.Sprintf("this would harm %s of the recent successful requests: %s", percent, strings.Join(parts, ", "))
+	return fmt.Sprintf("this would harm %.0f%% of the recent successful requests: %s", 100*min(share, 1), abbreviate(parts))
 }
 
-// Accepted returns the routes that would receive the harmed requests. If the user accepts the harm, these routes
-// are not compared.
-func (p *Prediction) Accepted() []string {
-	routes := map[string]bool{}
-	for _, f := range p.harmed {
-		routes[f.to] = true
+func abbreviate(parts []string) string {
+	if more := len(parts) - maxNamed; more > 0 {
+		parts = append(parts[:maxNamed:maxNamed], fmt.Sprintf("and %d more", more))
 	}
-	return slices.Sorted(maps.Keys(routes))
+	return strings.Join(parts, ", ")
+}
+
+// Accepted returns the routes that would receive the harmed requests. If the user accepts the harm, only errors
+// from their backends count.
+func (p *Prediction) Accepted() []string {
+	return slices.Compact(slices.Sorted(slices.Values(p.accepted)))
 }

@@ -12,8 +12,11 @@ import (
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/counts"
 	"github.com/pyserve/pyserve/control/judge"
+	"github.com/pyserve/pyserve/control/traffic"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
 // Routes of the config before a change. a and b share a backend.
@@ -103,15 +106,16 @@ func TestPredict(t *testing.T) {
 		"TCP port moved": {also: []string{db}, after: []string{a, c, strings.Replace(db, "5432", "5433", 1)}, want: "db would lose their listener"},
 		"TCP renamed":    {also: []string{db}, after: []string{a, c, strings.Replace(db, "db", "pg", 1)}},
 	} {
-		past := Traffic{
-			"a": {judge.Counts{Requests: 100, Errors: test.errors}, 10}, "c": {judge.Counts{Requests: 850}, 10},
-			"db": {judge.Counts{Requests: 50}, 10},
+		past := traffic.ByRoute{
+			"a": {Counts: counts.Counts{Requests: 100, Errors: test.errors}, Seconds: 10}, "c": {Counts: counts.Counts{Requests: 850}, Seconds: 10},
+			"db": {Counts: counts.Counts{Requests: 50}, Seconds: 10},
 		}
 		replay := &fleetv1.Replay{Weight: 1000}
 		if test.moved != nil {
 			replay.Moved = append(replay.Moved, test.moved)
 		}
-		got := change(t, append([]string{a, c}, test.also...), test.after).Predict(replay, past, down(test.liveDown, test.nextDown)).Harm()
+		got := change(t, append([]string{a, c}, test.also...), test.after).
+			Predict(Facts{Replay: replay, Past: past, Probe: down(test.liveDown, test.nextDown), Now: now}).Harm()
 		if !strings.Contains(got, test.want) || test.want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
@@ -150,49 +154,48 @@ func TestReopens(t *testing.T) {
 type node struct {
 	at       time.Duration
 	revision uint64
-	counts   map[string]judge.Counts
+	total    map[string]counts.Counts
 }
 
 // Kinds of traffic per half second.
 var (
-	ok      = judge.Counts{Requests: 5, Durations: []uint64{0, 0, 0, 0, 5}}
-	failing = judge.Counts{Requests: 5, Errors: 5, Durations: ok.Durations}
-	missing = judge.Counts{Requests: 5, ClientErrors: 5, Durations: ok.Durations}
-	scanned = judge.Counts{Requests: 105, ClientErrors: 100, Durations: []uint64{0, 0, 0, 0, 105}}
-	slow    = judge.Counts{Requests: 5, Durations: []uint64{0, 0, 0, 0, 0, 0, 5}}
-	idle    = judge.Counts{}
+	ok      = counts.Counts{Requests: 5, Successes: 5, Latency: []uint64{0, 0, 0, 0, 5}}
+	failing = counts.Counts{Requests: 5, Errors: 5, KnownFailed: 5}
+	missing = counts.Counts{Requests: 5, ClientErrors: 5, Rejected: 5, KnownRejected: 5}
+	unknown = counts.Counts{Requests: 5, ClientErrors: 5, Rejected: 5}
+	scanned = counts.Counts{Requests: 105, Successes: 5, ClientErrors: 100, Rejected: 100, Latency: ok.Latency}
+	slow    = counts.Counts{Requests: 5, Successes: 5, Latency: []uint64{0, 0, 0, 0, 0, 0, 5}}
+	idle    = counts.Counts{}
 )
 
-type load = map[string]judge.Counts
+type load = map[string]counts.Counts
 
 // serve serves half a second of traffic, which is ok for the routes a to d unless special overrides it.
 func (n *node) serve(special load) {
 	all := load{"a": ok, "b": ok, "c": ok, "d": ok}
-	for route, counts := range special {
-		all[route] = counts
+	for route, more := range special {
+		all[route] = more
 	}
 	for route, more := range all {
-		var sum judge.Counts
-		sum.Add(n.counts[route])
+		var sum counts.Counts
+		sum.Add(n.total[route])
 		sum.Add(more)
-		n.counts[route] = sum
+		n.total[route] = sum
 	}
 	n.at += time.Second / 2
 }
 
-func (n *node) sample(context.Context) Samples {
+func (n *node) sample(context.Context) traffic.Samples {
 	s := &fleetv1.Sample{At: durationpb.New(n.at), Revision: n.revision}
-	for route, c := range n.counts {
-		s.Routes = append(s.Routes, &fleetv1.RouteCounts{Route: route, Counts: &fleetv1.Counts{
-			Requests: c.Requests, Errors: c.Errors, Refused: c.ClientErrors, Buckets: c.Durations,
-		}})
+	for route, c := range n.total {
+		s.Routes = append(s.Routes, &fleetv1.RouteCounts{Route: route, Counts: c.Message()})
 	}
-	return Samples{"n1": s}
+	return traffic.Samples{"n1": s}
 }
 
-func newNode() (*node, *Ledger) {
-	n := &node{revision: 1, counts: load{}}
-	return n, NewLedger(n.sample, func() time.Time { return time.Unix(0, 0).Add(n.at) })
+func newNode() (*node, *traffic.Ledger) {
+	n := &node{revision: 1, total: load{}}
+	return n, traffic.NewLedger(n.sample, func() time.Time { return time.Unix(0, 0).Add(n.at) })
 }
 
 func TestWatch(t *testing.T) {
@@ -210,27 +213,28 @@ func TestWatch(t *testing.T) {
 		"no traffic":                {a: moved, during: load{"a": idle}, want: "too little traffic to judge: 0 requests"},
 		"500":                       {a: moved, during: load{"a": failing}, want: "route a: 100% of", within: 4 * time.Second},
 		"404":                       {a: moved, during: load{"a": missing}, want: "got a 4xx status", within: 4 * time.Second},
-		"slow":                      {a: moved, during: load{"a": slow}, want: "about 5 times slower", within: 15 * time.Second},
+		"slow":                      {a: moved, during: load{"a": slow}, want: "about 5 times slower", within: 20 * time.Second},
 		"renamed and 404":           {a: renamed, during: load{"a": idle, "x": missing}, want: "route x: 100%", within: 4 * time.Second},
 		"renamed":                   {a: renamed, during: load{"a": idle, "x": ok}, want: "no regression"},
 		"lost without a replay":     {a: "name: a, path: /x, port: 1", during: load{"a": idle, Unrouted: missing}, want: "unmatched", within: 4 * time.Second},
 		"lost, and accepted":        {a: "name: a, path: /x, port: 1", during: load{"a": idle, Unrouted: missing}, accepted: []string{Unrouted}, want: "too little"},
-		"traffic ends, 404s go on":  {a: moved, before: load{Unrouted: missing}, during: load{"a": idle, Unrouted: missing}, want: "too little"},
-		"accepted":                  {a: moved, during: load{"a": failing}, accepted: []string{"a"}, want: "no regression"},
+		"traffic ends, 404s go on":  {a: moved, before: load{Unrouted: unknown}, during: load{"a": idle, Unrouted: unknown}, want: "too little"},
+		"accepted":                  {a: moved, during: load{"a": missing}, accepted: []string{"a"}, want: "0 of 300 requests"},
+		"accepted, and 500":         {a: moved, during: load{"a": failing}, accepted: []string{"a"}, want: "route a", within: 4 * time.Second},
 		"scanner":                   {a: moved, during: load{"a": scanned}, want: "no regression"},
 		"unrelated outage":          {a: moved, during: load{"c": failing}, want: "no regression"},
 		"500, unrelated outage":     {a: moved, during: load{"a": failing, "c": failing}, want: "route a", within: 4 * time.Second},
-		"general outage":            {a: moved, during: load{"a": failing, "b": failing, "c": failing}, want: "no regression"},
+		"general outage":            {a: moved, during: load{"a": failing, "b": failing, "c": failing}, want: "0 of 300 requests"},
 		"busy machine":              {a: moved, during: load{"a": slow, "b": slow, "c": slow, "d": slow}, want: "no regression"},
-		"shared backend fails":      {a: edited, during: load{"a": failing, "b": failing}, want: "no regression"},
+		"shared backend fails":      {a: edited, during: load{"a": failing, "b": failing}, want: "0 of 300 requests"},
 		"same backend, bad edit":    {a: edited, during: load{"a": failing}, want: "route a", within: 4 * time.Second},
-		"same backend dies":         {a: edited, during: load{"a": failing, "b": idle}, down: "a", want: "no regression"},
-		"already failing":           {a: moved, before: load{"a": failing}, during: load{"a": failing}, want: "no regression"},
-		"renamed, already failing":  {a: "name: x, path: /a, port: 1", before: load{"a": failing}, during: load{"a": idle, "x": failing}, want: "no regression"},
+		"same backend dies":         {a: edited, during: load{"a": failing, "b": idle}, down: "a", want: "0 of 300 requests"},
+		"already failing":           {a: moved, before: load{"a": failing}, during: load{"a": failing}, want: "0 of 300 requests"},
+		"renamed, already failing":  {a: "name: x, path: /a, port: 1", before: load{"a": failing}, during: load{"a": idle, "x": failing}, want: "0 of 300 requests"},
 		"all changed, busy machine": {a: edited, others: ", preserve_host: true", during: load{"a": slow, "b": slow, "c": slow, "d": slow}, want: "no regression"},
-		"all changed, one is slow":  {a: edited, others: ", preserve_host: true", during: load{"a": slow}, want: "slower", within: 15 * time.Second},
-		"rate limit":                {a: a + ", rate_limit: {requests: 1}", during: load{"a": missing}, want: "no regression"},
-		"ip":                        {a: a + office, during: load{"a": missing}, want: "no regression"},
+		"all changed, one is slow":  {a: edited, others: ", preserve_host: true", during: load{"a": slow}, want: "slower", within: 20 * time.Second},
+		"rate limit":                {a: a + ", rate_limit: {requests: 1}", during: load{"a": missing}, want: "0 of 300 requests"},
+		"ip":                        {a: a + office, during: load{"a": missing}, want: "0 of 300 requests"},
 		"ip and 500":                {a: moved + office, during: load{"a": failing}, want: "route a", within: 4 * time.Second},
 	} {
 		ctx, ch := t.Context(), change(t, []string{a, b, c, d}, []string{test.a, b + test.others, c + test.others, d + test.others})
@@ -241,9 +245,9 @@ func TestWatch(t *testing.T) {
 		first := ledger.Sample(ctx)
 		n.serve(test.before)
 		last := ledger.Sample(ctx)
-		past := ledger.Baseline(func(revision uint64) bool { return revision == 1 })
+		past := ledger.Baseline(func(revision uint64) bool { return revision == 1 }, nil)
 		past.UpdateFailing(first, last)
-		stored := ch.Record(ch.Predict(nil, past, down("", "")), past)
+		stored := record(ch, past)
 		stored.Revision, stored.Duration, stored.Accepted = 2, durationpb.New(30*time.Second), test.accepted
 		w, began := NewWatch(ch, stored), n.at
 		n.revision = 2
@@ -252,40 +256,15 @@ func TestWatch(t *testing.T) {
 		for got.Verdict != judge.Worse && n.at-began < 30*time.Second {
 			n.serve(test.during)
 			w.Observe(n.sample(ctx))
-			got = w.Judge(down(test.down, ""))
+			got = w.Regression(down(test.down, ""), nobody)
+		}
+		if got.Verdict != judge.Worse {
+			got.Reason, _, _ = w.Evidence()
 		}
 		if worse := got.Verdict == judge.Worse; !strings.Contains(got.Reason, test.want) ||
 			worse != (test.within > 0) || worse && n.at-began > test.within {
 			t.Errorf("%s: got %v after %s: %s; want %q within %s", name, got.Verdict, n.at-began, got.Reason, test.want, test.within)
 		}
-	}
-}
-
-func TestBaselinePrefersTheActiveConfig(t *testing.T) {
-	n, ledger := newNode()
-	run := func(revision uint64, samples int, special load) {
-		n.revision = revision
-		for range samples {
-			n.serve(special)
-			ledger.Sample(t.Context())
-		}
-	}
-	baseline := func(active ...uint64) string {
-		u := ledger.Baseline(func(revision uint64) bool { return slices.Contains(active, revision) })["a"]
-		return fmt.Sprintf("%d of %d", u.Errors, u.Requests)
-	}
-	run(1, 11, nil)
-	run(2, 10, load{"a": failing})
-	run(3, 2, nil)
-	if got, want := baseline(1, 3), "0 of 55"; got != want {
-		t.Errorf("after a rollback: %s requests failed, want %s", got, want)
-	}
-	if got, want := baseline(3), "50 of 115"; got != want {
-		t.Errorf("with little traffic under the active config: %s requests failed, want %s", got, want)
-	}
-	run(3, 2*int(retention.Seconds())+2, load{"a": idle})
-	if got, want := baseline(3), "0 of 0"; got != want {
-		t.Errorf("after the retention: %s requests failed, want %s", got, want)
 	}
 }
 
@@ -311,8 +290,8 @@ func TestObstacle(t *testing.T) {
 			n.serve(nil)
 		}
 		ledger.Sample(ctx)
-		past := ledger.Baseline(func(revision uint64) bool { return revision == 1 })
-		stored := ch.Record(ch.Predict(nil, past, down("", "")), past)
+		past := ledger.Baseline(func(revision uint64) bool { return revision == 1 }, nil)
+		stored := record(ch, past)
 		stored.Revision, stored.Duration = 2, durationpb.New(30*time.Second)
 
 		w := NewWatch(ch, stored)
@@ -321,12 +300,92 @@ func TestObstacle(t *testing.T) {
 			w.Observe(n.sample(ctx))
 			n.serve(test.during)
 		}
-		result := w.Judge(down("", ""))
+		result := w.Regression(down("", ""), nobody)
 		if result.Verdict != judge.Worse {
 			t.Errorf("%s: got %+v, want a regression", name, result)
 		}
 		if got := w.Obstacle(result); (got != nil) != test.blocked {
 			t.Errorf("%s: got the obstacle %+v, want one: %t", name, got, test.blocked)
+		}
+	}
+}
+
+var now = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+
+func nobody(string) bool { return false }
+
+func record(c *Change, past traffic.ByRoute) *storev1.Watch {
+	f := Facts{Now: now, Past: past, Probe: down("", "")}
+	return c.Record(c.Predict(f), f, nobody)
+}
+
+func TestBaselineOmitsWhatWasUndone(t *testing.T) {
+	n, ledger := newNode()
+	run := func(revision uint64, samples int, special load) {
+		n.revision = revision
+		for range samples {
+			n.serve(special)
+			ledger.Sample(t.Context())
+		}
+	}
+	check := func(what, want string, current, undone []uint64) {
+		t.Helper()
+		in := func(list []uint64) func(uint64) bool {
+			return func(revision uint64) bool { return slices.Contains(list, revision) }
+		}
+		if u := ledger.Baseline(in(current), in(undone))["a"]; fmt.Sprintf("%d of %d", u.Errors, u.Requests) != want {
+			t.Errorf("%s: %d of %d requests failed, want %s", what, u.Errors, u.Requests, want)
+		}
+	}
+
+	run(1, 11, nil)
+	run(2, 10, load{"a": failing})
+	run(3, 2, nil)
+	check("after a rollback", "0 of 55", []uint64{1, 3}, nil)
+	check("with little traffic under the active config", "50 of 115", []uint64{3}, nil)
+	check("after an automatic rollback", "5 of 70", nil, []uint64{2})
+	run(3, 602, load{"a": idle})
+	check("after five minutes", "0 of 0", []uint64{3}, nil)
+}
+
+func TestLockout(t *testing.T) {
+	n, ledger := newNode()
+	n.serve(nil)
+	ledger.Sample(t.Context())
+	ch := change(t, []string{a, c}, []string{a + office, c})
+	stored := record(ch, ledger.Baseline(nil, nil))
+	w := NewWatch(ch, stored)
+
+	for _, step := range []struct {
+		traffic counts.Counts
+		want    string
+	}{{ok, "[]"}, {unknown, "[]"}, {counts.Counts{Requests: 5, Rejected: 5, Denied: 5}, "[a]"}, {idle, "[a]"}, {ok, "[]"}} {
+		for range 30 {
+			w.Observe(n.sample(t.Context()))
+			n.serve(load{"a": step.traffic})
+		}
+		if got := fmt.Sprint(w.LockedOut(stored.GetRestricted())); got != step.want {
+			t.Errorf("with %+v: got %s, want %s", step.traffic, got, step.want)
+		}
+	}
+}
+
+func TestChangedHealthCheck(t *testing.T) {
+	ch := change(t, []string{a, c}, []string{a + ", health_check: {type: http, path: /typo}", c})
+	all := func(string) bool { return true }
+	for name, test := range map[string]struct {
+		before func(string) bool
+		down   string
+		want   judge.Verdict
+	}{
+		"fails for a reachable backend": {nobody, "", judge.Worse},
+		"the backend is down":           {nobody, "a", judge.Inconclusive},
+		"failed before too":             {all, "", judge.Inconclusive},
+	} {
+		f := Facts{Now: now, Probe: down("", "")}
+		got := NewWatch(ch, ch.Record(ch.Predict(f), f, test.before)).Regression(down(test.down, ""), all)
+		if got.Verdict != test.want {
+			t.Errorf("%s: got %+v, want %v", name, got, test.want)
 		}
 	}
 }

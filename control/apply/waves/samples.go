@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pyserve/pyserve/control/counts"
 	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -53,7 +54,10 @@ func withoutIntended(r *storev1.Rollout, s judge.Sample) judge.Sample {
 		}
 		if accepted || r.GetRejectsClients() {
 			s.All.ClientErrors -= min(c.ClientErrors, s.All.ClientErrors)
-			c.ClientErrors, c.Durations, s.All.Durations = 0, nil, nil
+			c.ClientErrors = 0
+		}
+		if accepted || r.GetRejectsClients() || r.GetWatched() { // a wave is too short for a warm-up
+			c.Durations, s.All.Durations = nil, nil
 		}
 		s.Routes[route] = c
 	}
@@ -86,12 +90,22 @@ func servingNodes(nodes []fleet.Node, release *fleetv1.Release) map[string]bool 
 
 func evidenceOf(node string, updated bool, m *fleetv1.Sample) judge.Sample {
 	s := judge.Sample{
-		Node: node, Updated: updated, Uptime: m.GetAt().AsDuration(), All: judge.CountsOf(m.GetAll()),
+		Node: node, Updated: updated, Uptime: m.GetAt().AsDuration(), All: outcomesOf(m.GetAll()),
 		Routes:  make(map[string]judge.Counts, len(m.GetRoutes())),
-		Partial: int(m.GetRouteCount()) > len(m.GetRoutes()),
+		Partial: !counts.HasAllRoutes(m),
 	}
 	for _, route := range m.GetRoutes() {
-		s.Routes[route.GetRoute()] = judge.CountsOf(route.GetCounts())
+		s.Routes[route.GetRoute()] = outcomesOf(route.GetCounts())
 	}
 	return s
+}
+
+// outcomesOf converts a node's counters to what waves compare. Redirects count only for paths that used
+// to succeed, and latency only for successes from a backend.
+func outcomesOf(m *fleetv1.Counts) judge.Counts {
+	c := counts.Of(m)
+	return judge.Counts{
+		Requests: c.Requests, Errors: c.Errors + c.Unanswered, NoResponse: c.NoResponse,
+		ClientErrors: c.Rejected + c.Silent + min(c.Redirects, c.KnownRejected), Durations: c.Latency,
+	}
 }

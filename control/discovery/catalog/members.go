@@ -7,6 +7,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -24,6 +26,11 @@ func (c *Catalog) Lists(yield func(*storev1.MemberList) bool) {
 			return
 		}
 	}
+}
+
+// IsCurrent reports whether a node's version of the lists, which may be nil, has every stored change.
+func (c *Catalog) IsCurrent(version *fleetv1.EndpointVersion) bool {
+	return version != nil && fleet.CompareVersions(version, c.records.current().version) >= 0
 }
 
 // Uses reports whether a config that nodes serve needs the list of a key.
@@ -55,12 +62,13 @@ func servedEndpoints(list *storev1.MemberList) []model.Endpoint {
 		switch e := &endpoints[i]; {
 		case percent < 100 && added.Has(e.Address):
 			e.State, e.Weight = model.EndpointCanary, percent*uint32(active)
-		case percent < 100:
+		case percent < 100 && e.State == model.EndpointActive:
 			e.Weight = (100 - percent) * uint32(len(pending))
+		case percent < 100:
 		case added.Has(e.Address):
-			e.State = model.EndpointActive
+			e.State = model.EndpointCanary
 		case leaving.Has(e.Address) && len(pending) > 0:
-			e.State = model.EndpointPending // keeps its connections and health checks, for a rollback
+			e.State, e.Weight = model.EndpointPending, model.ReplacedWeight
 		}
 	}
 	return endpoints

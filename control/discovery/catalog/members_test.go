@@ -22,7 +22,7 @@ func TestServedEndpoints(t *testing.T) {
 	}{
 		{storev1.Deploy_PHASE_CHECKING, 10, "active/0 active/0 pending/0 pending/0 active/0"},
 		{storev1.Deploy_PHASE_WATCHING, 10, "active/180 active/180 canary/30 canary/30 active/180"},
-		{storev1.Deploy_PHASE_WATCHING, 100, "active/0 active/0 active/0 active/0 pending/0"},
+		{storev1.Deploy_PHASE_WATCHING, 100, "active/0 active/0 canary/0 canary/0 pending/4294967295"},
 	} {
 		deploy := &storev1.Deploy{Phase: test.phase, CanaryPercent: test.percent, Members: []string{"kept:1", "new:1", "new:2"}}
 		var words []string

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -11,12 +12,13 @@ import (
 
 // rolloutOutput is the JSON form of a rollout in waves.
 type rolloutOutput struct {
-	Revision uint64                  `json:"revision"`
-	State    operatorv1.RolloutState `json:"state"`
-	Wave     uint32                  `json:"wave"`
-	Waves    uint32                  `json:"waves"`
-	Nodes    rolloutNodes            `json:"nodes"`
-	Reason   string                  `json:"reason"`
+	Revision      uint64                  `json:"revision"`
+	State         operatorv1.RolloutState `json:"state"`
+	Wave          uint32                  `json:"wave"`
+	Waves         uint32                  `json:"waves"`
+	Nodes         rolloutNodes            `json:"nodes"`
+	Reason        string                  `json:"reason"`
+	UnprovenUntil time.Time               `json:"unproven_until,omitzero"`
 }
 
 type rolloutNodes struct {
@@ -25,9 +27,14 @@ type rolloutNodes struct {
 }
 
 func rolloutOf(m *operatorv1.RolloutStatus) rolloutOutput {
-	return rolloutOutput{
-		m.GetRevision(), m.RolloutState(), m.GetWave(), m.GetWaves(), rolloutNodes{m.GetNew(), m.GetOld()}, m.GetReason(),
+	out := rolloutOutput{
+		Revision: m.GetRevision(), State: m.RolloutState(), Wave: m.GetWave(), Waves: m.GetWaves(),
+		Nodes: rolloutNodes{m.GetNew(), m.GetOld()}, Reason: m.GetReason(),
 	}
+	if until := m.GetUnprovenUntil(); until != nil {
+		out.UnprovenUntil = until.AsTime().Truncate(time.Second)
+	}
+	return out
 }
 
 func ShowRollout(f output.Format, out io.Writer, m *operatorv1.RolloutStatus) error {
@@ -68,6 +75,9 @@ func DescribeRollout(m *operatorv1.RolloutStatus) string {
 	case "":
 		return "no revision has been rolled out in waves yet: run pyservectl apply --strategy waves FILE"
 	case operatorv1.RolloutDone:
+		if until := m.GetUnprovenUntil(); until != nil {
+			reason += "; a changed route that fails is rolled back until " + until.AsTime().Local().Format(time.TimeOnly)
+		}
 		if m.GetWatch() {
 			return fmt.Sprintf("done: the watch of revision %d has ended%s", m.GetRevision(), reason)
 		}
