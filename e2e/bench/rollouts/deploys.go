@@ -62,6 +62,8 @@ func (v version) start() *httptest.Server {
 			w.WriteHeader(http.StatusInternalServerError)
 		case rand.IntN(100) == 0:
 			w.WriteHeader(http.StatusInternalServerError)
+		default:
+			w.WriteHeader(usualStatus(r))
 		}
 	}))
 }
@@ -106,7 +108,7 @@ func measureDeploys(ctx context.Context, o options, dir string, b *backends) err
 func runDeploys(ctx context.Context, o options, dir string, b *backends) ([][]deployRun, error) {
 	var queue []int
 	for i, v := range versions {
-		queue = append(queue, slices.Repeat([]int{i}, v.runs)...)
+		queue = append(queue, slices.Repeat([]int{i}, min(v.runs, o.harmless))...)
 	}
 	var mu sync.Mutex // guards results
 	var next atomic.Int64
@@ -204,12 +206,15 @@ func (c *deployCluster) measure(ctx context.Context, v version) (run deployRun, 
 			defer client.CloseIdleConnections()
 			for at := time.Now(); harness.Sleep(sending, time.Until(at)) == nil; {
 				at = at.Add(time.Duration(rand.ExpFloat64() / rate * float64(time.Second)))
-				url := fmt.Sprintf("http://%s/route%d?%s", addresses[rand.IntN(len(addresses))], rand.IntN(routes), query)
-				requests.Go(func() {
-					if err := request(client, url); err != nil && failed.Add(1) == 1 && !v.broken {
-						fmt.Fprintf(os.Stderr, "first failure after %.1f s: %v\n", time.Since(began).Seconds(), err)
-					}
-				})
+				address, route := addresses[rand.IntN(len(addresses))], rand.IntN(routes)
+				for _, path := range visit() {
+					requests.Go(func() {
+						err := request(client, fmt.Sprintf("http://%s/route%d%s?%s", address, route, path, query))
+						if err != nil && failed.Add(1) == 1 && !v.broken {
+							fmt.Fprintf(os.Stderr, "first failure after %.1f s: %v\n", time.Since(began).Seconds(), err)
+						}
+					})
+				}
 			}
 		})
 	}

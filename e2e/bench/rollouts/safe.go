@@ -27,6 +27,9 @@ const (
 	safeRate     = 100 // requests per second and cluster
 	safeRounds   = 10
 	safeHarmless = 50
+	sparseShare  = 50
+	// unprovenWait is how long an unproven revision is followed.
+	unprovenWait = 90 * time.Second
 )
 
 // safeRoute is a route of the config that a safeChange edits.
@@ -39,6 +42,8 @@ type safeRoute struct {
 type safeChange struct {
 	name   string
 	rounds int
+	// sparse leaves the edited route one visitor in sparseShare.
+	sparse bool
 	// edit changes the routes. i selects one of them, and differs between rounds.
 	edit func(b *safeBench, all []safeRoute, i int) []safeRoute
 	// during, if set, runs while the apply does.
@@ -65,6 +70,10 @@ var safeChanges = []safeChange{
 	{name: "backend answers 500", rounds: safeRounds, edit: editRoute(func(b *safeBench, r *safeRoute) { r.port = b.failing })},
 	{name: "backend answers 404", rounds: safeRounds, edit: editRoute(func(b *safeBench, r *safeRoute) { r.port = b.missing })},
 	{name: "backend is five times slower", rounds: safeRounds, edit: editRoute(func(b *safeBench, r *safeRoute) { r.port = b.slow })},
+	{name: "sparse route, backend answers 500", rounds: safeRounds, sparse: true,
+		edit: editRoute(func(b *safeBench, r *safeRoute) { r.port = b.failing })},
+	{name: "sparse route, harmless", rounds: safeRounds, sparse: true,
+		edit: editRoute(func(b *safeBench, r *safeRoute) { r.port = b.other })},
 	{name: "an unrelated backend dies", rounds: 1, edit: withOptions("response_headers: {set: {X-Version: two}}"),
 		during: func(ctx context.Context, b *safeBench) {
 			if harness.Sleep(ctx, 5*time.Second) == nil {
@@ -104,6 +113,7 @@ type safeBench struct {
 	other, failing, missing, slow, mortal, closed int // backend ports
 	dead                                          atomic.Bool
 	harmed                                        atomic.Int64
+	sparse                                        atomic.Int64 // one more than the index of the sparse route, or zero
 }
 
 // measureSafe applies each change with the safe strategy, on one node and on three.
@@ -128,7 +138,7 @@ func measureSafe(ctx context.Context, o options, dir string, out io.Writer) erro
 		jobs := make(chan [2]int, len(changes)*safeHarmless)
 		for row, change := range changes {
 			results[[2]int{row, nodes}] = &safeResult{outcomes: map[string]int{}}
-			for round := range change.rounds {
+			for round := range min(change.rounds, o.harmless) {
 				jobs <- [2]int{row, round}
 			}
 		}
@@ -187,7 +197,7 @@ func withSafeBench(ctx context.Context, o options, dir string, run func(*safeBen
 	defer servers.close()
 	// A latency with a long tail, and 1% of errors.
 	application := func(slower float64, status int) http.HandlerFunc {
-		return func(w http.ResponseWriter, _ *http.Request) {
+		return func(w http.ResponseWriter, r *http.Request) {
 			time.Sleep(time.Duration(slower * float64(o.latency) * math.Exp(0.8*rand.NormFloat64())))
 			if slower > 1 || status != http.StatusOK {
 				w.Header().Set(harmedHeader, "1")
@@ -196,7 +206,11 @@ func withSafeBench(ctx context.Context, o options, dir string, run func(*safeBen
 				w.WriteHeader(http.StatusInternalServerError)
 				return
 			}
-			w.WriteHeader(status)
+			if status == http.StatusOK {
+				w.WriteHeader(usualStatus(r))
+			} else {
+				w.WriteHeader(status)
+			}
 		}
 	}
 	good := application(1, http.StatusOK)
@@ -242,27 +256,54 @@ func (b *safeBench) send(ctx context.Context) {
 	inFlight := make(chan struct{}, safeRate) // bounds the backlog on an overloaded machine
 	for next := time.Now(); harness.Sleep(ctx, time.Until(next)) == nil; {
 		next = next.Add(time.Duration(rand.ExpFloat64() * float64(time.Second) / safeRate))
-		select {
-		case inFlight <- struct{}{}:
-		default:
+		route, address := rand.IntN(routes), b.addresses[rand.IntN(len(b.addresses))]
+		if b.sparse.Load() == int64(route+1) && rand.IntN(sparseShare) > 0 {
 			continue
 		}
-		requests.Go(func() {
-			defer func() { <-inFlight }()
-			url := fmt.Sprintf("http://%s/route%d", b.addresses[rand.IntN(len(b.addresses))], rand.IntN(routes))
-			request, _ := http.NewRequestWithContext(ctx, http.MethodGet, url, nil) // the URL is valid
-			request.Host = "shop.test"
-			response, err := transport.RoundTrip(request)
-			if err == nil {
-				defer response.Body.Close()
-				_, err = io.Copy(io.Discard, response.Body)
+		for _, path := range visit() {
+			select {
+			case inFlight <- struct{}{}:
+			default:
+				continue
 			}
-			if err != nil || response.Header.Get(harmedHeader) != "" || response.StatusCode == http.StatusNotFound ||
-				response.StatusCode > http.StatusInternalServerError {
-				b.harmed.Add(1)
-			}
-		})
+			requests.Go(func() {
+				defer func() { <-inFlight }()
+				b.get(ctx, transport, fmt.Sprintf("http://%s/route%d%s", address, route, path))
+			})
+		}
 	}
+}
+
+// get sends a request, and counts it if it is harmed.
+func (b *safeBench) get(ctx context.Context, transport *http.Transport, url string) {
+	request, _ := http.NewRequestWithContext(ctx, http.MethodGet, url, nil) // the URL is valid
+	request.Host = "shop.test"
+	response, err := transport.RoundTrip(request)
+	if err == nil {
+		defer response.Body.Close()
+		_, err = io.Copy(io.Discard, response.Body)
+	}
+	if usualStatus(request) == http.StatusNotFound {
+		return
+	}
+	if err != nil || response.Header.Get(harmedHeader) != "" || response.StatusCode == http.StatusNotFound ||
+		response.StatusCode > http.StatusInternalServerError {
+		b.harmed.Add(1)
+	}
+}
+
+// awaitProof follows an unproven revision, and reports whether it is rolled back.
+func (b *safeBench) awaitProof(ctx context.Context) (rolledBack bool, err error) {
+	for began := time.Now(); time.Since(began) < unprovenWait && err == nil; err = harness.Sleep(ctx, time.Second) {
+		out, err := b.pyservectl(ctx, "rollout", "status", "-o", "json")
+		if !strings.Contains(out, "unproven_until") {
+			if rolledBack = strings.Contains(out, `"rolled_back"`); rolledBack {
+				err = nil
+			}
+			return rolledBack, err
+		}
+	}
+	return false, err
 }
 
 func (b *safeBench) routes() []safeRoute {
@@ -299,6 +340,10 @@ func (b *safeBench) measure(ctx context.Context, c safeChange, round int) (outco
 	if err := errors.Join(b.reset(ctx), harness.Sleep(ctx, 3*time.Second)); err != nil {
 		return "", 0, 0, err
 	}
+	if c.sparse {
+		b.sparse.Store(int64(round%(routes-1) + 1))
+		defer b.sparse.Store(0)
+	}
 	applying, cancel := context.WithTimeout(ctx, rolloutTimeout)
 	var during sync.WaitGroup
 	defer during.Wait()
@@ -308,6 +353,11 @@ func (b *safeBench) measure(ctx context.Context, c safeChange, round int) (outco
 	}
 	began, before := time.Now(), b.harmed.Load()
 	out, err := b.apply(applying, "", c.edit(b, b.routes(), round))
+	if err == nil && c.sparse {
+		if rolledBack, err := b.awaitProof(ctx); rolledBack || err != nil {
+			return "rolled back", time.Since(began), b.harmed.Load() - before, err
+		}
+	}
 	took, harmed = time.Since(began), b.harmed.Load()-before
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	last := lines[len(lines)-1]
