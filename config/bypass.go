@@ -46,8 +46,9 @@ func (s *routeSet) warnBypassedGuards() {
 				}
 				if host := s.bypassedHost(g, open); host != "" && !warned[g] {
 					warned[g] = true
-					s.r.Warnf(g.first.at, "this route's access rules do not apply to %s: the route on %s names that "+
-						"host, so it takes precedence, and it has the same backend; add the host to this route's hosts",
+					s.r.Warnf(g.first.at,
+						"this route's access rules do not apply to %s: the route on %s names that "+
+							"host, so it takes precedence, and it has the same backend; add the host to this route's hosts",
 						host, s.r.LineOf(open.first.at))
 				}
 			}
@@ -142,9 +143,13 @@ func (r sslDecoder) warnBypassedCertificates(list clientAuthList, out *model.Res
 }
 
 // warnUnprotectedHosts warns about an entry's hosts that match no route, or only some hosts of one.
-func (r sslDecoder) warnUnprotectedHosts(c clientAuth, routes map[string][]string, named map[string]bool, out *model.Resources) {
+func (r sslDecoder) warnUnprotectedHosts(
+	c clientAuth, routes map[string][]string, named map[string]bool, out *model.Resources,
+) {
 	uncovered := func(host string) bool {
-		return !slices.ContainsFunc(slices.Collect(model.HostsAround(host)), func(p string) bool { return named[p] })
+		return !slices.ContainsFunc(slices.Collect(model.HostsAround(host)), func(p string) bool {
+			return named[p]
+		})
 	}
 	for _, host := range c.hosts.Value {
 		var serving []string

@@ -174,8 +174,9 @@ func (r sslDecoder) checkCRLIssuers(c *clientAuth, lists []*x509.RevocationList)
 	}
 
 	if len(unknown) > 0 && !complete {
-		r.Problemf(len(unknown) < len(lists), c.crlFile.At, "the CRL of %s in %s is not signed by a CA in ca_file: "+
-			"use that CA's CRL, or add the intermediate CA that signed it to ca_file",
+		r.Problemf(len(unknown) < len(lists), c.crlFile.At,
+			"the CRL of %s in %s is not signed by a CA in ca_file: "+
+				"use that CA's CRL, or add the intermediate CA that signed it to ca_file",
 			quote(unknown[0].Issuer.String()), quote(c.crlFile.Value))
 	}
 }

@@ -110,7 +110,9 @@ func (r authDecoder) emailDomains(v value) (domains []string) {
 	before := r.ErrorCount()
 	r.List(r.Words(v), "a list such as [example.com]", func(item value) {
 		text, ok := r.Text(item, "a domain such as example.com")
-		invalid := func(c rune) bool { return c != '.' && c != '-' && !unicode.IsLetter(c) && !unicode.IsDigit(c) }
+		invalid := func(c rune) bool {
+			return c != '.' && c != '-' && !unicode.IsLetter(c) && !unicode.IsDigit(c)
+		}
 		if ok && (strings.ContainsFunc(text, invalid) || slices.Contains(strings.Split(text, "."), "")) {
 			r.Errorf(item, "%s is not a domain: list each one without @ or wildcards, such as example.com", quote(text))
 		}
@@ -133,7 +135,8 @@ func (r authDecoder) browserURL(v value) (string, bool) {
 	u, err := url.Parse(text)
 	unescaped := strings.ContainsFunc(text, func(c rune) bool { return c <= ' ' || c > '~' })
 	if err != nil || u.Hostname() == "" || u.Scheme != "https" && u.Scheme != "http" || unescaped {
-		r.Errorf(v, "%s is not an absolute, percent-encoded URL such as https://id.example.com/logout", quote(text))
+		r.Errorf(v, "%s is not an absolute, percent-encoded URL such as https://id.example.com/logout",
+			quote(text))
 		return "", false
 	}
 	return text, true

@@ -176,7 +176,8 @@ func (c *Control) assembleAccess() {
 func (c *Control) assembleCerts() {
 	o := c.certsOptions()
 	c.Issued = nodes.NewDelivery(c.store, c.fleet, c.presence,
-		acme.CertificatePrefix, acme.ChallengePrefix, apply.DrainedPrefix, apply.MaintenancePrefix, apply.PurgePrefix,
+		acme.CertificatePrefix, acme.ChallengePrefix, apply.DrainedPrefix, apply.MaintenancePrefix,
+		apply.PurgePrefix,
 		store.SessionPrefix)
 	c.dnsPublisher = certs.NewDNSPublisher(o)
 	c.Issuer = certs.NewIssuer(o, c.Issued, c.dnsPublisher)

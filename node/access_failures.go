@@ -106,7 +106,8 @@ func (n *Node) RecentLogins(limit int) []*fleetv1.Login {
 		var logins []*fleetv1.Login
 		for _, l := range r.Login().Recent() {
 			if l.GetTime() >= oldest {
-				logins = append(logins, &fleetv1.Login{Route: r.Name(), Time: l.GetTime(), Failure: l.GetFailure()})
+				logins = append(logins, &fleetv1.Login{Route: r.Name(), Time: l.GetTime(),
+					Failure: l.GetFailure()})
 			}
 		}
 		if slices.ContainsFunc(logins, func(l *fleetv1.Login) bool { return l.GetFailure() != "" }) {

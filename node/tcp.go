@@ -107,7 +107,9 @@ type tcpForwarder struct {
 }
 
 // forPort returns the listener.Options.Forwarder of a port.
-func (f *tcpForwarder) forPort(ctx context.Context, p *port, failed func(tls.ConnectionState, error)) func() listener.Forwarder {
+func (f *tcpForwarder) forPort(
+	ctx context.Context, p *port, failed func(tls.ConnectionState, error),
+) func() listener.Forwarder {
 	server := f.server
 	server.HandshakeFailed = failed
 	table := func() *tcp.Table {

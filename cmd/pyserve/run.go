@@ -112,7 +112,8 @@ func (o runOptions) run(cmd *cobra.Command, log logging.Options) error {
 	}
 	o.control.deriveGossip, o.control.pprof = !cmd.Flags().Changed("control-gossip"), o.node.pprof
 	admin, _, _ := net.SplitHostPort(o.control.admin)
-	o.control.checkHost = !cmd.Flags().Changed("dashboard") && (admin == "localhost" || net.ParseIP(admin).IsLoopback())
+	o.control.checkHost = !cmd.Flags().Changed("dashboard") &&
+		(admin == "localhost" || net.ParseIP(admin).IsLoopback())
 	host, _, _ := net.SplitHostPort(o.control.listen) // listening reports an error
 	o.control.raft = cmp.Or(o.control.raft, net.JoinHostPort(host, "7403"))
 	o.node.dataDir, o.control.dataDir = filepath.Join(o.dataDir, "node"), filepath.Join(o.dataDir, "control")

@@ -57,7 +57,8 @@ repeat the command.`,
 			request.Service, request.Addresses = args[0], args[1:]
 			request.Watch, request.Wait, request.Drain = durationpb.New(watch), durationpb.New(wait), durationpb.New(drain)
 			return s.withClient(cmd, func(_ context.Context, c *client.Conn) error {
-				ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.Timeout+2*(watch+watchOverrun)+wait+drain)
+				ctx, cancel := context.WithTimeout(cmd.Context(),
+					s.dialer.Timeout+2*(watch+watchOverrun)+wait+drain)
 				defer cancel()
 				return s.deploy(ctx, cmd, c, request, strict)
 			})

@@ -149,7 +149,8 @@ func (g *guards) weakenedIP(at cell, a *resourcev1.AddressFilter, b *route) stri
 func (g *guards) weakenedAuth(a, b *resourcev1.Auth) string {
 	switch {
 	case a.GetBasic() != nil && b.GetBasic() != nil:
-		return g.newLines(a.GetBasic().GetUsersFile(), b.GetBasic().GetUsersFile(), "auth has a new user or password")
+		return g.newLines(a.GetBasic().GetUsersFile(), b.GetBasic().GetUsersFile(),
+			"auth has a new user or password")
 	case a.GetApiKey() != nil && b.GetApiKey() != nil:
 		x, y := a.GetApiKey(), b.GetApiKey()
 		if y.GetHeader() != "" && !strings.EqualFold(x.GetHeader(), y.GetHeader()) ||
@@ -192,7 +193,8 @@ func weakenedJWT(a, b *resourcev1.JwtAuth) string {
 		return m.GetIssuers()
 	}
 	switch {
-	case a.GetJwksUrl() != b.GetJwksUrl() || a.GetJwksFile() != b.GetJwksFile() || a.GetDiscoveryUrl() != b.GetDiscoveryUrl(),
+	case a.GetJwksUrl() != b.GetJwksUrl() || a.GetJwksFile() != b.GetJwksFile() ||
+		a.GetDiscoveryUrl() != b.GetDiscoveryUrl(),
 		!bytes.Equal(a.GetCaPem(), b.GetCaPem()):
 		return "auth trusts other signing keys"
 	case widensList(issuers(a), issuers(b)):
@@ -241,7 +243,9 @@ func weakenedClaims(before, after []*resourcev1.ClaimMatch) string {
 func (g *guards) weakenedTLS(at cell, host string, a, b *route) string {
 	before, after := at.before.certificateRule(host, a), at.after.certificateRule(at.host, b)
 	from, to := before.GetSettings(), after.GetSettings()
-	verifies := func(m *resourcev1.ClientAuth) bool { return m.GetMode() == modeRequire || m.GetMode() == modeRequest }
+	verifies := func(m *resourcev1.ClientAuth) bool {
+		return m.GetMode() == modeRequire || m.GetMode() == modeRequest
+	}
 	for _, m := range b.GetHeaders() {
 		if at.before.strips(m.GetName()) && !at.after.strips(m.GetName()) {
 			return "clients can set the header " + m.GetName()
@@ -264,7 +268,9 @@ func (g *guards) weakenedTLS(at cell, host string, a, b *route) string {
 	case !at.after.strips(from.GetSubjectHeader()):
 		return "clients can set the header " + from.GetSubjectHeader()
 	}
-	return g.once([2]*resourcev1.ClientAuthRule{before, after}, func() string { return weakenedTrust(before, after) })
+	return g.once([2]*resourcev1.ClientAuthRule{before, after}, func() string {
+		return weakenedTrust(before, after)
+	})
 }
 
 func weakenedTrust(before, after *resourcev1.ClientAuthRule) string {

@@ -50,7 +50,9 @@ type rule struct {
 }
 
 func newTable(config *model.Resources, include func(*resourcev1.Route) bool) *table {
-	t := &table{config: config, byName: map[string]*route{}, rules: map[place][]*rule{}, pathOf: map[string][]string{}}
+	t := &table{
+		config: config, byName: map[string]*route{}, rules: map[place][]*rule{}, pathOf: map[string][]string{},
+	}
 	for name, r := range config.Routes {
 		if include(r) {
 			t.routes = append(t.routes, t.route(name))
@@ -94,7 +96,9 @@ func (t *table) route(name string) *route {
 		}
 	}
 	if files := m.GetFiles(); r.targets == nil {
-		r.targets = []string{files.GetSite() + files.GetNodeDir() + "\n" + m.GetRespond().GetBody() + m.GetRedirect().GetTo()}
+		r.targets = []string{
+			files.GetSite() + files.GetNodeDir() + "\n" + m.GetRespond().GetBody() + m.GetRedirect().GetTo(),
+		}
 	}
 	slices.Sort(r.targets)
 	t.byName[name] = r
@@ -264,7 +268,8 @@ func sortRegexes(rules []*rule) {
 		first[g] = min(cmp.Or(first[g], r.GetOrder()), r.GetOrder())
 	}
 	slices.SortStableFunc(rules, func(a, b *rule) int {
-		return cmp.Compare(first[group{a.GetPath(), a.GetPriority()}], first[group{b.GetPath(), b.GetPriority()}])
+		return cmp.Compare(first[group{a.GetPath(), a.GetPriority()}],
+			first[group{b.GetPath(), b.GetPriority()}])
 	})
 }
 

@@ -170,7 +170,8 @@ func ownFindings(t teams.Team, all []*problems.Finding, ownRollout uint64) (own 
 		case len(f.Routes) > 0, kind == problems.Certificate && coversOwnHost(t, f.GetSubject()):
 		case kind == problems.NoLeader, kind == problems.NoNodes, kind == problems.Gossip, kind == problems.Control:
 		case kind == problems.Rollout && f.GetRevision() == ownRollout:
-		case kind == problems.Node, kind == problems.NodeOutdated, kind == problems.Rollout, kind == problems.CheckFailed,
+		case kind == problems.Node, kind == problems.NodeOutdated, kind == problems.Rollout,
+			kind == problems.CheckFailed,
 			kind == problems.SiteFilesMissing, kind == problems.SiteNotReplicated:
 			f.Message, f.Detail = f.GetTitle(), ""
 		default:

@@ -44,7 +44,8 @@ type Options struct {
 	// Backends returns the health of the active routes' backends. Only Rollouts uses it.
 	Backends func() ([]*operatorv1.BackendSummary, error)
 	// PrepareEndpoints delivers the endpoint lists that a revision needs. Only Rollouts uses it.
-	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string, refusal string, err error)
+	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string,
+		refusal string, err error)
 
 	ClusterName *ClusterName
 	TeamChecker *TeamChecker

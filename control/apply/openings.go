@@ -16,7 +16,9 @@ const maxOpenings = 100
 
 // openings returns a warning for each route that an owner's change of a revision opens. A new route
 // draws none.
-func (r *Revisions) openings(team string, old *store.Snapshot, next *model.Resources) (warnings []*operatorv1.Problem) {
+func (r *Revisions) openings(
+	team string, old *store.Snapshot, next *model.Resources,
+) (warnings []*operatorv1.Problem) {
 	before, err := r.Resources(old)
 	if old == nil || err != nil { // the list of changes reports the error
 		return nil

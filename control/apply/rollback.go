@@ -28,7 +28,8 @@ import (
 // active revision's parent. Rolling back to the active revision is a no-op, but rolling back to an earlier
 // revision with identical content still creates a revision, so that the history shows the rollback.
 func (r *Rollouts) Rollback(
-	ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+	ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions,
+	emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
 	return r.RollbackFor(ctx, author, "", number, o, emit)
 }
@@ -36,7 +37,8 @@ func (r *Rollouts) Rollback(
 // RollbackFor is like Rollback, but restores only a team's config, or the cluster's config if team is empty.
 // If number is 0, it selects the revision before that owner's last change.
 func (r *Rollouts) RollbackFor(
-	ctx context.Context, author, team string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+	ctx context.Context, author, team string, number uint64, o *operatorv1.ApplyOptions,
+	emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
 	op := &operation{Rollouts: r, author: author, team: team, options: o, emit: emit}
 	return op.rollBack(ctx, number)
@@ -128,7 +130,8 @@ func (op *operation) skipUndone(parent uint64) (target uint64, message string) {
 		}
 	}
 	if waves := op.waves.Latest(); waves.GetState() == storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK &&
-		waves.GetRevision().GetTeam() == op.team && waves.GetRevision().GetRelease().GetRevision() > own[0].Number {
+		waves.GetRevision().GetTeam() == op.team &&
+		waves.GetRevision().GetRelease().GetRevision() > own[0].Number {
 		undone = waves.GetRevision().GetRelease().GetRevision()
 		when = cmp.Or(waves.GetWaveBegan(), waves.GetRevision().GetCreated()).AsTime()
 	}
@@ -163,7 +166,8 @@ func (op *operation) keepCertificates(old *teams.Config, active *store.Snapshot)
 	valid := sync.OnceValue(func() map[string]*resourcev1.Certificate {
 		byName := map[string]*resourcev1.Certificate{}
 		for _, name := range slices.Sorted(maps.Keys(current.Certificates)) {
-			if leaf := model.ParseLeaf(current.Certificates[name].GetChainPem()); leaf != nil && now.Before(leaf.NotAfter) {
+			if leaf := model.ParseLeaf(current.Certificates[name].GetChainPem()); leaf != nil &&
+				now.Before(leaf.NotAfter) {
 				for _, host := range model.CertificateNames(leaf) {
 					byName[host] = current.Certificates[name]
 				}
@@ -195,7 +199,9 @@ func (op *operation) keepCertificates(old *teams.Config, active *store.Snapshot)
 
 // rollBackTo creates a revision with the owner's config from an earlier revision. The caller must hold the rollout
 // lock.
-func (op *operation) rollBackTo(ctx context.Context, active *store.Snapshot, number uint64) (*operatorv1.ApplyResult, error) {
+func (op *operation) rollBackTo(
+	ctx context.Context, active *store.Snapshot, number uint64,
+) (*operatorv1.ApplyResult, error) {
 	old, err := op.revisions.get(number)
 	if errors.Is(err, ErrNoRevision) {
 		if op.waves.WasRolledBack(number) {
@@ -212,7 +218,8 @@ func (op *operation) rollBackTo(ctx context.Context, active *store.Snapshot, num
 		return nil, err
 	}
 	cluster := decoded.state[""]
-	if problems := config.MissingRestrictions(cluster.Document, cluster.Resources); len(problems) > 0 && op.team == "" {
+	if problems := config.MissingRestrictions(cluster.Document, cluster.Resources); len(problems) > 0 &&
+		op.team == "" {
 		op.emitProblems(problems...)
 		return op.refused(fmt.Sprintf("revision %d was applied without the access restrictions "+
 			"in its config; run pyservectl get config --revision %d > FILE, "+
@@ -233,13 +240,15 @@ func (op *operation) rollBackTo(ctx context.Context, active *store.Snapshot, num
 			return result, err
 		}
 	}
-	next.rollback, next.message = true, cmp.Or(op.options.GetMessage(), fmt.Sprintf("rollback to revision %d", old.Number))
+	next.rollback, next.message = true, cmp.Or(op.options.GetMessage(),
+		fmt.Sprintf("rollback to revision %d", old.Number))
 	return op.rollOut(ctx, next)
 }
 
 // abortWaves aborts the running wave rollout and waits until all nodes serve the active revision.
 func (op *operation) abortWaves(ctx context.Context) (*operatorv1.ApplyResult, error) {
-	_, err := op.waves.ChangeFor(ctx, op.team, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, op.options.GetRequestId())
+	_, err := op.waves.ChangeFor(ctx, op.team, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT,
+		op.options.GetRequestId())
 	if err != nil {
 		return nil, err
 	}

@@ -49,7 +49,8 @@ func (op *operation) checkHarm(
 
 	first, sampled := op.ledger.Sample(ctx), time.Now()
 	facts := safe.Facts{
-		Now: op.Watches.options.Now(), Replay: replay.GetSum(), Past: op.baseline(), Use: op.Watches.recordUse(ctx),
+		Now: op.Watches.options.Now(), Replay: replay.GetSum(), Past: op.baseline(),
+		Use:      op.Watches.recordUse(ctx),
 		Manifest: op.revisions.sites.Manifest,
 		Probe: func(live, next []string) *fleetv1.UnreachablePools {
 			return op.probeProposal(ctx, p, prepared, live, next)

@@ -73,7 +73,8 @@ func (op *operation) chooseStrategy(ctx context.Context, p *proposal) error {
 		}
 	}
 	// Waves could only react by removing the new restriction.
-	if strategy == model.RolloutAll || op.options.GetDryRun() || p.change != nil && len(p.change.Reopens()) > 0 {
+	if strategy == model.RolloutAll || op.options.GetDryRun() ||
+		p.change != nil && len(p.change.Reopens()) > 0 {
 		return nil
 	}
 	if err := op.presence.AwaitNodes(ctx); err != nil {

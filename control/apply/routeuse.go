@@ -59,7 +59,8 @@ func (w *Watches) recordUse(ctx context.Context) safe.Use {
 	}
 	next := u.With(recent, now)
 	u.Use, u.stored = next, u.stored && next == u.Use
-	due := !u.stored && !now.Before(u.notBefore) && active != nil && active.Rollout.GetStrategy() == model.RolloutSafe
+	due := !u.stored && !now.Before(u.notBefore) && active != nil &&
+		active.Rollout.GetStrategy() == model.RolloutSafe
 	if due {
 		u.stored, u.notBefore = true, now.Add(time.Duration(len(next.GetUsed()))*usePerRoute)
 	}

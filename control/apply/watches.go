@@ -128,7 +128,9 @@ func (w *Watches) Run(ctx context.Context) {
 	for {
 		changed := w.options.Store.Changed()
 		var tick <-chan time.Time
-		if open := slices.DeleteFunc(w.all(), func(m *storev1.Watch) bool { return !isOpen(m) }); len(open) > 0 {
+		if open := slices.DeleteFunc(w.all(), func(m *storev1.Watch) bool {
+			return !isOpen(m)
+		}); len(open) > 0 {
 			w.step(ctx, open)
 			// Store changes must not shorten the interval, which keeps a brief burst of errors from deciding.
 			pause := max(watchInterval, time.Duration(len(w.options.Fleet.Nodes()))*watchPerNode)
@@ -161,8 +163,10 @@ func (w *Watches) step(ctx context.Context, open []*storev1.Watch) {
 		if m = w.of(m.GetTeam()); !isOpen(m) { // a command has ended it
 			continue
 		}
-		if err := w.advance(ctx, m, sample); err != nil && ctx.Err() == nil && !errors.Is(err, store.ErrConflict) {
-			w.options.Logger.Warn("cannot continue the watch yet; retrying", "revision", m.GetRevision(), "error", err)
+		if err := w.advance(ctx, m, sample); err != nil && ctx.Err() == nil &&
+			!errors.Is(err, store.ErrConflict) {
+			w.options.Logger.Warn("cannot continue the watch yet; retrying", "revision",
+				m.GetRevision(), "error", err)
 		}
 	}
 }
@@ -190,7 +194,9 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() t
 		if r != nil {
 			w.progress.Delete(r.id)
 		}
-		r = &runningWatch{Watch: safe.NewWatch(change, m), change: change, id: string(m.GetRollbackId()), began: time.Now()}
+		r = &runningWatch{
+			Watch: safe.NewWatch(change, m), change: change, id: string(m.GetRollbackId()), began: time.Now(),
+		}
 		w.running[m.GetTeam()] = r
 	}
 
@@ -228,7 +234,8 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() t
 		return w.update(ctx, next, m)
 	}
 
-	next.State, next.Reason, next.Unproven, next.Replaced = watchDone, visible.Short(reason, maxReason), unproven, nil
+	next.State, next.Reason, next.Unproven, next.Replaced = watchDone, visible.Short(reason, maxReason),
+		unproven, nil
 	if proven || !w.options.Now().Before(next.GetUnprovenUntil().AsTime()) {
 		next.UnprovenUntil, next.Unproven, next.Restricted = nil, nil, next.GetLockedOut()
 	}
@@ -246,7 +253,9 @@ func (w *Watches) pending(m *storev1.Watch, r *runningWatch) *storev1.Watch {
 		r.since, _ = w.changeOf(m.GetTeam(), m.GetRevision(), latest) // nil if it cannot be compared
 		r.sinceUntil = latest
 	}
-	outdated := func(route string) bool { return r.sinceUntil > 0 && (r.since == nil || r.since.Modifies(route)) }
+	outdated := func(route string) bool {
+		return r.sinceUntil > 0 && (r.since == nil || r.since.Modifies(route))
+	}
 	settled := func(route string) bool { return outdated(route) || r.Succeeded(route) }
 
 	next.Unproven = slices.DeleteFunc(next.Unproven, settled)
@@ -270,7 +279,8 @@ func (w *Watches) extend(ctx context.Context, m, next *storev1.Watch, r *running
 	case next.GetUnprovenUntil() == nil:
 	case proven:
 		next.UnprovenUntil, next.Reason = nil, reason
-	case !w.options.Now().Before(next.GetUnprovenUntil().AsTime()), r.sinceUntil > 0 && len(next.GetUnproven()) == 0:
+	case !w.options.Now().Before(next.GetUnprovenUntil().AsTime()), r.sinceUntil > 0 &&
+		len(next.GetUnproven()) == 0:
 		next.UnprovenUntil = nil
 	}
 	if next.GetUnprovenUntil() == nil {
@@ -423,8 +433,10 @@ func (w *Watches) store(ctx context.Context, next, previous *storev1.Watch) erro
 	}
 	w.progress.Delete(string(next.GetRollbackId()))
 	if next.GetState() != watchDone {
-		w.options.Journal.AddFor(next.GetTeam(), journal.RolloutEnded, journal.Revision(next.GetRevision()), next.GetReason())
+		w.options.Journal.AddFor(next.GetTeam(), journal.RolloutEnded,
+			journal.Revision(next.GetRevision()), next.GetReason())
 	}
-	w.options.Logger.Info("watch ended", "revision", next.GetRevision(), "state", watchState(next), "reason", next.GetReason())
+	w.options.Logger.Info("watch ended", "revision", next.GetRevision(), "state", watchState(next),
+		"reason", next.GetReason())
 	return nil
 }

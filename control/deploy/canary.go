@@ -61,11 +61,12 @@ func (d *deployment) watchMembers(ctx context.Context, percent uint32) (reason s
 	}
 	w := newFullWatch(d.watch, hasLatency, past, d.queryNodes(ctx, query))
 	d.switching = percent < 100
-	reason, err = d.runPhase(ctx, 100, line, query, func(elapsed time.Duration, results reports) (bool, string) {
-		round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(results))*10*time.Millisecond)
-		defer cancel()
-		return w.observe(elapsed, results, d.Ledger.Sample(round))
-	})
+	reason, err = d.runPhase(ctx, 100, line, query,
+		func(elapsed time.Duration, results reports) (bool, string) {
+			round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(results))*10*time.Millisecond)
+			defer cancel()
+			return w.observe(elapsed, results, d.Ledger.Sample(round))
+		})
 	if reason == "" && err == nil {
 		d.reportEvidence(w)
 	}
@@ -118,7 +119,8 @@ func (d *deployment) runPhase(
 		if err := d.pause(ctx, roundInterval); err != nil {
 			return "", err
 		}
-		round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(d.Fleet.Nodes()))*10*time.Millisecond)
+		round, cancel := context.WithTimeout(ctx,
+			roundTimeout+time.Duration(len(d.Fleet.Nodes()))*10*time.Millisecond)
 		results := d.queryNodes(round, query)
 		cancel()
 		if !d.Store.IsLeader() {
@@ -140,7 +142,9 @@ func (d *deployment) reportEvidence(w *fullWatch) {
 
 // sampleTraffic derives the queried endpoints' traffic from the general counters of a 0.3.0 node, which
 // cover only the busiest endpoints.
-func (s *Deploys) sampleTraffic(ctx context.Context, node string, q *fleetv1.EndpointQuery) (*fleetv1.EndpointTraffic, error) {
+func (s *Deploys) sampleTraffic(
+	ctx context.Context, node string, q *fleetv1.EndpointQuery,
+) (*fleetv1.EndpointTraffic, error) {
 	result, err := s.Fleet.SendCommand(ctx, node, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: 1000}})
 	var queried, others counts.Counts
 	for _, b := range result.GetSample().GetBackends() {

@@ -66,12 +66,14 @@ func (s *Deploys) Deploy(
 	}
 	if response.Removed = removed; len(removed) > 0 {
 		progress("draining " + catalog.Abbreviate(removed))
-		response.Open, err = s.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: d.Key, Addresses: removed}, d.drain)
+		response.Open, err = s.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: d.Key, Addresses: removed},
+			d.drain)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s may still have requests in flight: %w", catalog.Abbreviate(removed), err)
 	}
-	if err := d.advance(unaudited(), storev1.Deploy_PHASE_UNSPECIFIED, nil); err != nil && !errors.Is(err, errDeployEnded) {
+	if err := d.advance(unaudited(), storev1.Deploy_PHASE_UNSPECIFIED, nil); err != nil &&
+		!errors.Is(err, errDeployEnded) {
 		return nil, err
 	}
 	returned := slices.ContainsFunc(s.List(d.Key).GetMembers(), catalog.Change{Addresses: removed}.Names)
@@ -104,13 +106,16 @@ func (s *Deploys) newDeployment(
 		return nil, fmt.Errorf("%w: canary must be between 0 and 100 percent", store.ErrInvalid)
 	case !s.Uses(ch.Key):
 		return nil, fmt.Errorf("no route uses service %s (see pyservectl get services; "+
-			"to register members before a route, use pyservectl service add): %w", m.GetService(), ErrNotReplaced)
+			"to register members before a route, use pyservectl service add): %w", m.GetService(),
+			ErrNotReplaced)
 	}
 	return d, s.Store.CheckDeploys()
 }
 
 // run switches to the new members or withdraws them, and returns the members to drain.
-func (d *deployment) run(ctx context.Context) (removed []string, _ *operatorv1.ChangeMembersResponse, err error) {
+func (d *deployment) run(
+	ctx context.Context,
+) (removed []string, _ *operatorv1.ChangeMembersResponse, err error) {
 	if err := d.claim(ctx, d.Key); err != nil {
 		return nil, nil, err
 	}
@@ -169,15 +174,16 @@ func (d *deployment) switchOver(ctx context.Context) (replaced []string, err err
 		d.progress("switching to " + catalog.Abbreviate(d.Addresses))
 	}
 	d.announceDrain(ctx, d.Key, d.Others(d.List(d.Key).GetMembers()), d.drain)
-	err = d.advance(context.WithoutCancel(ctx), storev1.Deploy_PHASE_PURGING, func(list *storev1.MemberList) error {
-		if !slices.ContainsFunc(list.Members, d.Names) { // the team may have been deleted
-			return fmt.Errorf("the new members were removed during the deploy: %w", ErrNotReplaced)
-		}
-		d.Change.Replace(list, d.Now())
-		list.Deploys[0].Ended = timestamppb.New(d.Now())
-		replaced = slices.DeleteFunc(slices.Clone(list.Previous), d.Has)
-		return nil
-	})
+	err = d.advance(context.WithoutCancel(ctx), storev1.Deploy_PHASE_PURGING,
+		func(list *storev1.MemberList) error {
+			if !slices.ContainsFunc(list.Members, d.Names) { // the team may have been deleted
+				return fmt.Errorf("the new members were removed during the deploy: %w", ErrNotReplaced)
+			}
+			d.Change.Replace(list, d.Now())
+			list.Deploys[0].Ended = timestamppb.New(d.Now())
+			replaced = slices.DeleteFunc(slices.Clone(list.Previous), d.Has)
+			return nil
+		})
 	if slices.ContainsFunc(d.List(d.Key).GetMembers(), catalog.IsContainer) {
 		d.warnings = append(d.warnings, "the service's Docker containers remain members until they stop")
 	}
@@ -246,7 +252,8 @@ func (d *deployment) purge() error {
 
 	routes = slices.DeleteFunc(routes, func(name string) bool { return active.Routes[name].GetCache() == nil })
 	for part := range slices.Chunk(routes, routesPerPurge) {
-		if _, err := d.Purge(unaudited(), &operatorv1.PurgeRequest{Routes: part}, "", d.record.GetAuthor()); err != nil {
+		if _, err := d.Purge(unaudited(), &operatorv1.PurgeRequest{Routes: part}, "",
+			d.record.GetAuthor()); err != nil {
 			return fmt.Errorf("purge the cache: %w", err)
 		}
 	}
@@ -255,7 +262,9 @@ func (d *deployment) purge() error {
 
 // advance stores the deploy's next phase together with the changes that edit makes, if it is non-nil. edit may modify
 // the deploy's record, which is the list's first.
-func (d *deployment) advance(ctx context.Context, phase storev1.Deploy_Phase, edit func(*storev1.MemberList) error) error {
+func (d *deployment) advance(
+	ctx context.Context, phase storev1.Deploy_Phase, edit func(*storev1.MemberList) error,
+) error {
 	var next *storev1.Deploy
 	err := d.EditList(ctx, d.Key, d.record.GetAuthor(), func(list *storev1.MemberList) error {
 		if !proto.Equal(catalog.LatestDeploy(list), d.record) {
@@ -281,13 +290,17 @@ func (s *Deploys) finishInterrupted(key string) error {
 	if !catalog.NeedsLeader(r) {
 		return nil
 	}
-	d := &deployment{Deploys: s, Change: catalog.Change{Key: key, Addresses: r.GetMembers()}, record: r, progress: func(string) {}}
+	d := &deployment{
+		Deploys: s, Change: catalog.Change{Key: key, Addresses: r.GetMembers()}, record: r,
+		progress: func(string) {},
+	}
 	if catalog.IsRunning(r) {
 		if _, err := d.withdraw(interrupted); err != nil {
 			return err
 		}
 		err := s.Store.AppendAudit(unaudited(), audit.Entry{
-			Time: s.Now().UTC(), Actor: r.GetAuthor(), Method: "Deploy", What: d.Describe(), Outcome: "rolled back: " + interrupted,
+			Time: s.Now().UTC(), Actor: r.GetAuthor(), Method: "Deploy", What: d.Describe(),
+			Outcome: "rolled back: " + interrupted,
 		})
 		if err != nil {
 			return err

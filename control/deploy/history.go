@@ -83,7 +83,8 @@ func (s *Deploys) checkWithdrawn(list *storev1.MemberList, members []string, sin
 			return nil
 		}
 
-		withdrawn, command := catalog.Abbreviate(r.GetMembers()), "pyservectl deploy "+service+" "+strings.Join(members, " ")
+		withdrawn, command := catalog.Abbreviate(r.GetMembers()),
+			"pyservectl deploy "+service+" "+strings.Join(members, " ")
 		switch {
 		case len(members) == 0:
 			command = "there are no earlier members"
@@ -103,7 +104,8 @@ func (s *Deploys) checkWithdrawn(list *storev1.MemberList, members []string, sin
 
 func summarizeDeploy(service string, r *storev1.Deploy) *operatorv1.DeploySummary {
 	return &operatorv1.DeploySummary{
-		Service: service, Members: r.GetMembers(), RolledBack: r.GetRolledBack(), Reason: r.GetReason(), Kind: r.GetKind(),
+		Service: service, Members: r.GetMembers(), RolledBack: r.GetRolledBack(), Reason: r.GetReason(),
+		Kind:   r.GetKind(),
 		Author: r.GetAuthor(), Message: r.GetMessage(), Started: r.GetStarted(), Ended: r.GetEnded(),
 	}
 }

@@ -90,7 +90,8 @@ func (s *Deploys) switchMembers(
 	record := s.newRecord(ch, kindReplace, author)
 	if err := s.checkNewMembers(ctx, ch, wait, author); err != nil {
 		if undo := s.EditMembers(unaudited(), ch.Key, author, catalog.WithoutPending); undo != nil {
-			s.Logger.Warn("cannot remove the pending members; they will expire", "service", ch.Key, "error", undo)
+			s.Logger.Warn("cannot remove the pending members; they will expire", "service", ch.Key,
+				"error", undo)
 		}
 		return nil, err
 	}
@@ -119,7 +120,9 @@ func (s *Deploys) announceDrain(ctx context.Context, key string, addresses []str
 
 // checkNewMembers adds the new members as pending and waits until they are healthy. If the old and new members
 // together exceed the limit of a list, it checks them in batches.
-func (s *Deploys) checkNewMembers(ctx context.Context, ch catalog.Change, wait time.Duration, author string) error {
+func (s *Deploys) checkNewMembers(
+	ctx context.Context, ch catalog.Change, wait time.Duration, author string,
+) error {
 	deadline, expires := time.Now().Add(wait), s.Now().Add(wait+pendingMargin)
 	size, members := len(ch.Addresses), s.List(ch.Key).GetMembers()
 	if len(ch.Stage(members, expires)) > model.MaxEndpoints {
@@ -128,9 +131,10 @@ func (s *Deploys) checkNewMembers(ctx context.Context, ch catalog.Change, wait t
 	}
 	for addresses := range slices.Chunk(ch.Addresses, size) {
 		batch := catalog.Change{Key: ch.Key, Addresses: addresses}
-		err := s.EditMembers(unaudited(), ch.Key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
-			return batch.Stage(members, expires), nil
-		})
+		err := s.EditMembers(unaudited(), ch.Key, author,
+			func(members []*storev1.Member) ([]*storev1.Member, error) {
+				return batch.Stage(members, expires), nil
+			})
 		if err == nil {
 			err = s.awaitHealthy(ctx, batch, wait, deadline)
 		}
@@ -157,7 +161,9 @@ func (s *Deploys) claim(ctx context.Context, key string) error {
 }
 
 // awaitHealthy waits until the addresses pass their health checks on all nodes simultaneously.
-func (s *Deploys) awaitHealthy(ctx context.Context, ch catalog.Change, wait time.Duration, deadline time.Time) error {
+func (s *Deploys) awaitHealthy(
+	ctx context.Context, ch catalog.Change, wait time.Duration, deadline time.Time,
+) error {
 	for {
 		obstacle := s.unhealthyReason(ctx, ch)
 		switch {

@@ -98,7 +98,8 @@ type canaryWatch struct {
 
 func newCanaryWatch(length time.Duration, percent uint32, results reports) *canaryWatch {
 	return &canaryWatch{
-		attempts: newAttempts(results), pair: judge.NewPair(judge.Options{Share: float64(percent) / 100, Length: length}),
+		attempts: newAttempts(results), pair: judge.NewPair(judge.Options{Share: float64(percent) / 100,
+			Length: length}),
 	}
 }
 
@@ -150,14 +151,17 @@ func newFullWatch(length time.Duration, hasLatency bool, past traffic.ByRoute, r
 		old.Add(counts.Of(t.GetOthers()))
 	}
 	w.rescued = judge.NewPair(judge.Options{
-		Past:   counts.Counts{Successes: old.Successes + old.Redirects, Errors: old.Errors, KnownFailed: old.Errors},
+		Past: counts.Counts{Successes: old.Successes + old.Redirects, Errors: old.Errors,
+			KnownFailed: old.Errors},
 		Length: length,
 	})
 	return w
 }
 
 // observe is like [canaryWatch.observe].
-func (w *fullWatch) observe(elapsed time.Duration, results reports, samples traffic.Samples) (done bool, reason string) {
+func (w *fullWatch) observe(
+	elapsed time.Duration, results reports, samples traffic.Samples,
+) (done bool, reason string) {
 	i := w.count(elapsed, results)
 	failed := min(i.Candidate.Errors, i.Baseline.Successes)
 	missed := min(i.Candidate.Rejected, i.Baseline.Successes-failed)
@@ -206,7 +210,8 @@ func (w *fullWatch) noSuccess() string {
 	hidden, _ := w.rescued.Counts()
 	failed := sum.Errors + sum.KnownRejected + hidden.Errors + hidden.Rejected
 
-	if w.rescued.Successes() > min(sum.Redirects, sum.KnownRejected) || failed == 0 || isFailing(past) && failed < fewRequests {
+	if w.rescued.Successes() > min(sum.Redirects, sum.KnownRejected) || failed == 0 ||
+		isFailing(past) && failed < fewRequests {
 		return ""
 	}
 	return fmt.Sprintf("none of %d requests succeeded, compared with %d of %d on the old members",
@@ -228,7 +233,8 @@ func (w *fullWatch) evidence() (text string, proven bool) {
 		}
 	}
 
-	text = fmt.Sprintf("the new members served %s (%d failed)", visible.Count(int(sum.Requests), "request"), sum.Errors)
+	text = fmt.Sprintf("the new members served %s (%d failed)",
+		visible.Count(int(sum.Requests), "request"), sum.Errors)
 	if successes >= enoughSuccesses && len(idle) > 0 {
 		text += ", but had no success on route " + catalog.Abbreviate(idle)
 	}

@@ -120,7 +120,9 @@ type outcomes struct {
 // outcomesOf counts redirects as successes only if they are nearly all that the baseline has.
 func (p *Pair) outcomesOf(c counts.Counts) outcomes {
 	o := outcomes{good: max(float64(c.Successes)-float64(c.Silent), 0)}
-	o.bad = [Slow]float64{Errors: float64(c.Errors + c.Unanswered), ClientErrors: float64(c.Rejected + c.Silent)}
+	o.bad = [Slow]float64{
+		Errors: float64(c.Errors + c.Unanswered), ClientErrors: float64(c.Rejected + c.Silent),
+	}
 	o.known = [Slow]float64{Errors: float64(c.KnownFailed), ClientErrors: float64(c.KnownRejected)}
 
 	if p.baseline.Redirects >= 9*p.baseline.Successes {
@@ -305,7 +307,8 @@ func (p *Pair) replaced(m Metric, limit, ambient float64) bool {
 	expected, missing := p.shortfall()
 	switch {
 	case m == ClientErrors:
-		return p.fell(0.5) && added >= missing/p.burst() || p.fell(0.2) && missing >= added/2 && added >= missing/2
+		return p.fell(0.5) && added >= missing/p.burst() ||
+			p.fell(0.2) && missing >= added/2 && added >= missing/2
 	case p.exposure() == 0 || usual.good < minRequests: // there is no rate to fall from
 		return true
 	case p.Partial:

@@ -41,7 +41,9 @@ func (u *update) checkLogins() {
 
 	for _, route := range slices.Sorted(maps.Keys(byRoute)) {
 		logins := byRoute[route]
-		slices.SortStableFunc(logins, func(a, b *fleetv1.Login) int { return cmp.Compare(a.GetTime(), b.GetTime()) })
+		slices.SortStableFunc(logins, func(a, b *fleetv1.Login) int {
+			return cmp.Compare(a.GetTime(), b.GetTime())
+		})
 		logins = logins[max(len(logins)-model.RecentLogins, 0):]
 
 		failed, last := 0, 0

@@ -32,7 +32,9 @@ type Backends struct {
 }
 
 // NewBackends returns a Backends.
-func NewBackends(s *store.Store, f *fleet.Fleet, r *apply.Revisions, peers replication.Peers, logger *slog.Logger) *Backends {
+func NewBackends(
+	s *store.Store, f *fleet.Fleet, r *apply.Revisions, peers replication.Peers, logger *slog.Logger,
+) *Backends {
 	return &Backends{store: s, fleet: f, revisions: r, peers: peers, logger: logger}
 }
 

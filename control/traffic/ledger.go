@@ -142,7 +142,9 @@ func (l *Ledger) Baseline(current, undone func(revision uint64) bool) ByRoute {
 	l.lock <- struct{}{}
 	defer func() { <-l.lock }()
 
-	kept := slices.DeleteFunc(slices.Clone(l.periods), func(p *page) bool { return undone != nil && undone(p.revision) })
+	kept := slices.DeleteFunc(slices.Clone(l.periods), func(p *page) bool {
+		return undone != nil && undone(p.revision)
+	})
 	baseline := sum(kept...)
 	preferred := slices.DeleteFunc(kept, func(p *page) bool { return current == nil || !current(p.revision) })
 	for route, u := range sum(preferred...) {

@@ -31,8 +31,11 @@ func (a *Agent) hasContent(release *fleetv1.Release) bool {
 
 // findStored returns the newest usable release on disk that satisfies match, or nil. previous reports whether
 // it is the previous bundle rather than the current one.
-func (a *Agent) findStored(match func(*fleetv1.Release) bool) (_ *fleetv1.Release, _ *bundle.Bundle, previous bool) {
-	stored, content, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
+func (a *Agent) findStored(
+	match func(*fleetv1.Release) bool,
+) (_ *fleetv1.Release, _ *bundle.Bundle, previous bool) {
+	stored, content, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release,
+		b *bundle.Bundle) error {
 		if !match(release) {
 			return errors.New("stored release is not the requested release")
 		}
@@ -52,9 +55,13 @@ func (a *Agent) findStored(match func(*fleetv1.Release) bool) (_ *fleetv1.Releas
 // replaced release. It never removes the only bundle on disk.
 func (a *Agent) saveRollback(c *candidate, replaced *fleetv1.Release) {
 	m := &a.disk
-	stored, content, previous := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, c.release) })
+	stored, content, previous := a.findStored(func(r *fleetv1.Release) bool {
+		return sameContent(r, c.release)
+	})
 	if stored == nil && c.rollback {
-		stored, content, previous = a.findStored(func(r *fleetv1.Release) bool { return !sameContent(r, replaced) })
+		stored, content, previous = a.findStored(func(r *fleetv1.Release) bool {
+			return !sameContent(r, replaced)
+		})
 	}
 	if previous {
 		if err := m.directory.Revert(); err != nil {

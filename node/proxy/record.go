@@ -57,8 +57,9 @@ func (rec *recorder) logAccess(s summary) {
 		Target: rec.loggable(r.RawTarget()), Proto: protocols[rec.client.downstream.Version()],
 		Status: rec.result.status, GRPCStatus: s.grpcStatusName(), Received: s.received, Sent: rec.result.sent,
 		Cache: rec.result.cache.String(), Took: s.took, UpstreamTook: rec.result.upstreamTook,
-		Route: req.routeName(), RequestID: req.client.RequestID, User: req.ctx.User, ClientSubject: req.client.Subject,
-		UserAgent: r.Get(http1.UserAgent), Referer: rec.loggable(r.Get(http1.Referer)),
+		Route: req.routeName(), RequestID: req.client.RequestID, User: req.ctx.User,
+		ClientSubject: req.client.Subject,
+		UserAgent:     r.Get(http1.UserAgent), Referer: rec.loggable(r.Get(http1.Referer)),
 		Class: string(rec.result.class), Retries: max(rec.attempt.number-1, 0), Part: s.part,
 	}
 	if rec.attempt.backend != nil {
@@ -297,7 +298,8 @@ func (rec *recorder) countOutcome(s summary, f *Failure) {
 	case outcome == meter.Success:
 		counts.Succeeded(shard, rec.req.begun, max(s.took, 0))
 	case outcome == meter.Failed:
-		counts.Unsuccessful(shard, outcome, known || f != nil && f.Class == ClassUpstreamBefore && (f.unsent || local))
+		counts.Unsuccessful(shard, outcome, known ||
+			f != nil && f.Class == ClassUpstreamBefore && (f.unsent || local))
 	case local && rec.deniesClient(outcome):
 		counts.Denied(shard, outcome)
 	default:

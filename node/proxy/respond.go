@@ -143,7 +143,10 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 }
 
 func failureOf(r *filter.Response) *Failure {
-	f := &Failure{Class: ClassClient, Status: r.Status, Message: r.Message, Err: r.Err, setting: r.Setting, links: r.Links}
+	f := &Failure{
+		Class: ClassClient, Status: r.Status, Message: r.Message, Err: r.Err, setting: r.Setting,
+		links: r.Links,
+	}
 	f.header = bytes.Clone(r.Header.Buf)
 	if r.Status >= http.StatusInternalServerError {
 		f.Class = ClassOurs

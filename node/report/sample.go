@@ -24,11 +24,13 @@ func Sample(live *Generation, meters *meter.Set, routes int, by meter.Selection)
 	all, selected, used := meters.Sample(min(routes, maxSampledRoutes), by)
 	open, total := meters.Connections()
 	m := &fleetv1.Sample{
-		Connections: open, ConnectionsTotal: total, All: withOutcomes(&all), RouteCount: uint32(used), Bounds: meter.Bounds(),
+		Connections: open, ConnectionsTotal: total, All: withOutcomes(&all), RouteCount: uint32(used),
+		Bounds:   meter.Bounds(),
 		Revision: live.revision(),
 	}
 	for i := range selected {
-		m.Routes = append(m.Routes, &fleetv1.RouteCounts{Route: text(selected[i].Route), Counts: withOutcomes(&selected[i].Counts)})
+		m.Routes = append(m.Routes, &fleetv1.RouteCounts{Route: text(selected[i].Route),
+			Counts: withOutcomes(&selected[i].Counts)})
 	}
 	if live != nil && by == meter.Busiest {
 		m.Backends, m.BackendCount = live.busiestBackends(min(routes, maxSampledRoutes))
@@ -75,7 +77,9 @@ func EndpointTraffic(registry *upstream.Registry, q *fleetv1.EndpointQuery) *fle
 			}
 		}
 	}
-	return &fleetv1.EndpointTraffic{Queried: withOutcomes(&queried), Others: withOutcomes(&others), OthersOpen: open}
+	return &fleetv1.EndpointTraffic{
+		Queried: withOutcomes(&queried), Others: withOutcomes(&others), OthersOpen: open,
+	}
 }
 
 type countsByAddress map[string]*meter.Counts

@@ -56,7 +56,9 @@ func NewChange(before, after *model.Resources, team string) *Change {
 		return routes
 	})
 
-	c.newHealthChecks = c.successors(func(route string) bool { return c.changesHealthCheck(c.successor(route)) })
+	c.newHealthChecks = c.successors(func(route string) bool {
+		return c.changesHealthCheck(c.successor(route))
+	})
 	c.rematched = c.successors(c.removes)
 	for _, name := range slices.Sorted(maps.Keys(before.Routes)) {
 		if c.owns(name) && c.successor(name) != "" {
@@ -124,9 +126,10 @@ func (c *Change) affects(route string) bool {
 // Modifies reports whether the change adds, removes or modifies a route or its pools.
 func (c *Change) Modifies(route string) bool {
 	a, b := c.before.Routes[route], c.after.Routes[route]
-	return c.owns(route) && (!proto.Equal(a, b) || slices.ContainsFunc(poolsOf(c.after, route), func(pool string) bool {
-		return !proto.Equal(c.before.Pools[pool], c.after.Pools[pool])
-	}))
+	return c.owns(route) && (!proto.Equal(a, b) ||
+		slices.ContainsFunc(poolsOf(c.after, route), func(pool string) bool {
+			return !proto.Equal(c.before.Pools[pool], c.after.Pools[pool])
+		}))
 }
 
 // affectsConnections reports whether the change modifies a listener or certificate that a route uses.
@@ -220,7 +223,8 @@ func (c *Change) limits(route string) bool {
 		return false
 	}
 	a := c.beforeByKey[model.RouteKey(b)]
-	return c.tightened()[route] || a == nil && slices.ContainsFunc(model.AccessOptions, func(o model.Option) bool { return o.IsSet(b) }) ||
+	return c.tightened()[route] || a == nil &&
+		slices.ContainsFunc(model.AccessOptions, func(o model.Option) bool { return o.IsSet(b) }) ||
 		b.GetRateLimit() != nil && !proto.Equal(a.GetRateLimit(), b.GetRateLimit())
 }
 

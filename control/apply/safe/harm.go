@@ -120,7 +120,8 @@ func (c *Change) addHarm(p *Prediction, flows []flow, f Facts) (defects []defect
 
 	var retired flow
 	for i, one := range flows {
-		if failure := failureOf(poolsOf(c.after, one.to), unreachable.GetPrepared()); failure != "" && one.harm == "" {
+		if failure := failureOf(poolsOf(c.after, one.to), unreachable.GetPrepared()); failure != "" &&
+			one.harm == "" {
 			one.harm = "have no reachable backend (" + failure + ")"
 		}
 		switch {
@@ -160,7 +161,8 @@ func (c *Change) addDefects(p *Prediction, defects []defect, f Facts) {
 		case d.certain || f.hasTraffic(d.route):
 			p.defects, p.accepted = append(p.defects, d), append(p.accepted, c.successor(d.route))
 		case len(p.Warnings) < maxProbed:
-			p.Warnings = append(p.Warnings, fmt.Sprintf("route %s, which has had no traffic for a day, would %s", d.route, d.harm))
+			p.Warnings = append(p.Warnings,
+				fmt.Sprintf("route %s, which has had no traffic for a day, would %s", d.route, d.harm))
 		}
 	}
 }
@@ -288,9 +290,11 @@ func (p *Prediction) Harm() string {
 	case len(p.defects) > 0:
 		return "this would harm clients: " + abbreviate(parts)
 	case share < 0.01:
-		return fmt.Sprintf("this would harm %.2g%% of the recent successful requests: %s", 100*share, abbreviate(parts))
+		return fmt.Sprintf("this would harm %.2g%% of the recent successful requests: %s", 100*share,
+			abbreviate(parts))
 	}
-	return fmt.Sprintf("this would harm %.0f%% of the recent successful requests: %s", 100*min(share, 1), abbreviate(parts))
+	return fmt.Sprintf("this would harm %.0f%% of the recent successful requests: %s",
+		100*min(share, 1), abbreviate(parts))
 }
 
 func abbreviate(parts []string) string {

@@ -34,7 +34,9 @@ func (l *lockout) observe(i judge.Interval) {
 
 	for {
 		first := l.recent[0]
-		rest := verdicts{l.sum.seconds - first.seconds, l.sum.admitted - first.admitted, l.sum.rejected - first.rejected}
+		rest := verdicts{
+			l.sum.seconds - first.seconds, l.sum.admitted - first.admitted, l.sum.rejected - first.rejected,
+		}
 		if rest.seconds < lockoutWindow || rest.admitted+rest.rejected < lockoutRequests {
 			break
 		}

@@ -47,7 +47,8 @@ func (c *Change) Record(p *Prediction, f Facts, unhealthy func(route string) boo
 	busiestFirst := func(a, b string) int { return cmp.Compare(rank[b], rank[a]) }
 	for _, route := range slices.SortedFunc(maps.Keys(f.Past), busiestFirst) {
 		u := f.Past[route]
-		m.Baselines = append(m.Baselines, &storev1.Baseline{Route: route, Seconds: u.Seconds, Counts: u.Message()})
+		m.Baselines = append(m.Baselines,
+			&storev1.Baseline{Route: route, Seconds: u.Seconds, Counts: u.Message()})
 	}
 	m.Baselines = limitedBaselines(m.Baselines)
 	return m

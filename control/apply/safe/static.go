@@ -66,7 +66,9 @@ func (c *Change) lostIndex(route string, manifest func(site.ID) *site.Manifest) 
 	}
 
 	hasIndex := func(m *site.Manifest, index string) bool {
-		return slices.ContainsFunc(m.Files, func(f site.File) bool { return strings.TrimPrefix(f.Path, "/") == index })
+		return slices.ContainsFunc(m.Files, func(f site.File) bool {
+			return strings.TrimPrefix(f.Path, "/") == index
+		})
 	}
 	old, next := manifest(site.ID(a.GetSite())), manifest(site.ID(b.GetSite()))
 	if old == nil || next == nil || !hasIndex(old, a.GetIndex()) || hasIndex(next, b.GetIndex()) {
@@ -127,7 +129,8 @@ func (c *Change) compareCertificates(now time.Time) *certificateChange {
 	}
 	change := &certificateChange{before: coverageOf(c.before, now), after: coverageOf(c.after, now)}
 	for name, next := range c.after.Certificates {
-		change.replaced = change.replaced || !bytes.Equal(c.before.Certificates[name].GetChainPem(), next.GetChainPem())
+		change.replaced = change.replaced ||
+			!bytes.Equal(c.before.Certificates[name].GetChainPem(), next.GetChainPem())
 	}
 
 	for _, leaf := range change.before.leaves {
@@ -171,7 +174,8 @@ func (c *Change) lostMatches(f Facts) (all []defect) {
 	var router *opens.Router
 	for _, name := range c.remaining {
 		r := c.before.Routes[name]
-		if !c.removes(name) || r.GetTcp() != nil || !f.Use.Busy(name, f.Now) || f.Past[name].Requests >= busyRequests {
+		if !c.removes(name) || r.GetTcp() != nil || !f.Use.Busy(name, f.Now) ||
+			f.Past[name].Requests >= busyRequests {
 			continue
 		}
 		if router == nil {

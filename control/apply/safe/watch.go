@@ -101,7 +101,9 @@ func (w *Watch) route(name string) *watched {
 	partial := from != name && c.after.Routes[from] != nil ||
 		slices.Contains(slices.Collect(maps.Values(w.stored.GetPredecessors())), name)
 
-	r := &watched{Pair: w.newPair(partial, sources...), affected: w.affects(name) && c.after.Routes[name] != nil}
+	r := &watched{
+		Pair: w.newPair(partial, sources...), affected: w.affects(name) && c.after.Routes[name] != nil,
+	}
 	r.accepted = slices.Contains(w.stored.GetAccepted(), name)
 	r.excused = !succeeds(c.after.Routes[name])
 	if partial || r.accepted || c.limits(name) {
@@ -190,7 +192,8 @@ func (w *Watch) Regression(probe Probe, unhealthy func(route string) bool) judge
 	}
 
 	for _, name := range w.change.newHealthChecks() {
-		if r := w.route(name); !r.excused && !r.accepted && !slices.Contains(w.stored.GetUnhealthy(), name) && unhealthy(name) &&
+		if r := w.route(name); !r.excused && !r.accepted &&
+			!slices.Contains(w.stored.GetUnhealthy(), name) && unhealthy(name) &&
 			!w.isUnreachable(name, probe) {
 			reason := fmt.Sprintf("route %s: the changed health check fails for every backend", name)
 			return judge.Result{Verdict: judge.Worse, Route: name, Reason: reason}
@@ -272,7 +275,8 @@ func (w *Watch) Evidence() (text string, proven bool, unproven []string) {
 	case len(direct) == 0 && successes >= fewSuccesses:
 		return "no regression in " + counted, true, nil
 	case successes < fewSuccesses && requests >= 2*fewSuccesses:
-		return fmt.Sprintf("%d of %s succeeded", successes, counted), false, limited(append(direct, indirect...))
+		return fmt.Sprintf("%d of %s succeeded", successes, counted), false,
+			limited(append(direct, indirect...))
 	case successes >= fewSuccesses:
 		counted += ", but no success on " + abbreviate(direct)
 	}

@@ -100,7 +100,9 @@ func (ch Change) Stage(members []*storev1.Member, expires time.Time) []*storev1.
 	kept, _ := WithoutPending(members) // left behind by a previous leader
 	staged := slices.Clone(kept)
 	for _, address := range ch.Addresses {
-		m := &storev1.Member{Address: address, State: uint32(model.EndpointPending), Expires: timestamppb.New(expires)}
+		m := &storev1.Member{
+			Address: address, State: uint32(model.EndpointPending), Expires: timestamppb.New(expires),
+		}
 		if _, found := slices.BinarySearchFunc(kept, m, compareMembers); !found {
 			staged = append(staged, m)
 		}

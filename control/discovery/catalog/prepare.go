@@ -124,7 +124,10 @@ func (c *Catalog) deliverFirst(ctx context.Context, added backends, lists map[st
 			writes = append(writes, &write{key: key, edit: replaceWith(list)})
 		}
 	}
-	ForEach(writes, concurrentWrites, func(w *write) { _, w.err = c.records.update(unaudited(), w.key, w.edit) })
+	ForEach(writes, concurrentWrites, func(w *write) {
+		_,
+			w.err = c.records.update(unaudited(), w.key, w.edit)
+	})
 	for _, w := range writes {
 		if w.err != nil {
 			return fmt.Errorf("store endpoints of %s: %w", w.key, w.err)

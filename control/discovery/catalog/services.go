@@ -39,7 +39,9 @@ type Change struct {
 	ttl       time.Duration
 }
 
-func ParseChange(ctx context.Context, service string, addresses []string, ttl *durationpb.Duration) (Change, error) {
+func ParseChange(
+	ctx context.Context, service string, addresses []string, ttl *durationpb.Duration,
+) (Change, error) {
 	audit.Describe(ctx, "service %.200q", service)
 	ch := Change{Key: endpointlist.ServicePrefix + service, ttl: ttl.AsDuration()}
 	if err := endpointlist.CheckService(service); err != nil {
@@ -100,7 +102,8 @@ func (c *Catalog) Add(
 	}
 	renewed := 0
 	for _, member := range c.records.current().byKey[ch.Key].members() {
-		if ch.Names(member) && member.GetState() == uint32(model.EndpointActive) && (member.GetExpires() != nil) == (ch.ttl > 0) {
+		if ch.Names(member) && member.GetState() == uint32(model.EndpointActive) &&
+			(member.GetExpires() != nil) == (ch.ttl > 0) {
 			renewed++
 		}
 	}
@@ -164,7 +167,9 @@ func (c *Catalog) EditMembers(
 }
 
 // EditList is like editMembers for a service's whole list. edit may modify the list, but not its members and deploys.
-func (c *Catalog) EditList(ctx context.Context, key, author string, edit func(*storev1.MemberList) error) error {
+func (c *Catalog) EditList(
+	ctx context.Context, key, author string, edit func(*storev1.MemberList) error,
+) error {
 	var before, after *storev1.MemberList
 	_, err := c.records.update(ctx, key, func(old *storev1.MemberList) (*storev1.MemberList, error) {
 		before, after = old, withMembers(old, slices.Clone(old.GetMembers()))

@@ -67,7 +67,9 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	boundDiscovery(m)
 	m.Logins = m.GetLogins()[:min(len(m.GetLogins()), model.MaxReportedLogins)]
 	for i, l := range m.GetLogins() {
-		m.Logins[i] = &fleetv1.Login{Route: clip(l.GetRoute()), Time: l.GetTime(), Failure: clip(l.GetFailure())}
+		m.Logins[i] = &fleetv1.Login{
+			Route: clip(l.GetRoute()), Time: l.GetTime(), Failure: clip(l.GetFailure()),
+		}
 	}
 	m.Issued = boundIssued(m.GetIssued())
 	m.PublicAddresses = boundTexts(m.GetPublicAddresses(), maxAddresses)

@@ -209,9 +209,11 @@ func (c *deployCluster) measure(ctx context.Context, v version) (run deployRun, 
 				address, route := addresses[rand.IntN(len(addresses))], rand.IntN(routes)
 				for _, path := range visit() {
 					requests.Go(func() {
-						err := request(client, fmt.Sprintf("http://%s/route%d%s?%s", address, route, path, query))
+						err := request(client,
+							fmt.Sprintf("http://%s/route%d%s?%s", address, route, path, query))
 						if err != nil && failed.Add(1) == 1 && !v.broken {
-							fmt.Fprintf(os.Stderr, "first failure after %.1f s: %v\n", time.Since(began).Seconds(), err)
+							fmt.Fprintf(os.Stderr, "first failure after %.1f s: %v\n",
+								time.Since(began).Seconds(), err)
 						}
 					})
 				}

@@ -35,7 +35,8 @@ func run(ctx context.Context, args []string) error {
 	f := flag.NewFlagSet("rollouts", flag.ContinueOnError)
 	f.IntVar(&o.nodes, "nodes", 20, "number of nodes")
 	f.IntVar(&o.rounds, "rounds", 20, "number of rollouts per broken revision")
-	f.IntVar(&o.harmless, "harmless", 200, "number of rollouts of harmless revisions (30 s each); also limits the runs of each row of -safe and -deploys")
+	f.IntVar(&o.harmless, "harmless", 200,
+		"number of rollouts of harmless revisions (30 s each); also limits the runs of each row of -safe and -deploys")
 	f.Float64Var(&o.rate, "rate", 1000, "target requests per second across all nodes; the table shows the measured rate")
 	f.StringVar(&o.programs, "programs", "", "`directory` containing pyserve and pyservectl (default: build them)")
 	f.StringVar(&o.markdown, "markdown", "", "also write the table to this `file`")

@@ -294,7 +294,8 @@ func (b *safeBench) get(ctx context.Context, transport *http.Transport, url stri
 
 // awaitProof follows an unproven revision, and reports whether it is rolled back.
 func (b *safeBench) awaitProof(ctx context.Context) (rolledBack bool, err error) {
-	for began := time.Now(); time.Since(began) < unprovenWait && err == nil; err = harness.Sleep(ctx, time.Second) {
+	for began := time.Now(); time.Since(began) < unprovenWait &&
+		err == nil; err = harness.Sleep(ctx, time.Second) {
 		out, err := b.pyservectl(ctx, "rollout", "status", "-o", "json")
 		if !strings.Contains(out, "unproven_until") {
 			if rolledBack = strings.Contains(out, `"rolled_back"`); rolledBack {

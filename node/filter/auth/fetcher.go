@@ -102,7 +102,8 @@ func (f *fetcher) fetch(client *http.Client, source keySource) (_ *fetchedKeys, 
 		}
 		jwksURL = result.metadata.JWKSURI
 	}
-	body, err := get(ctx, client, jwksURL, http.Header{"Accept": {"application/jwk-set+json, application/json"}})
+	body, err := get(ctx, client, jwksURL,
+		http.Header{"Accept": {"application/jwk-set+json, application/json"}})
 	if err != nil {
 		return nil, fmt.Errorf("fetch key set: %w", err)
 	}

@@ -34,7 +34,10 @@ type jwtAuth struct {
 }
 
 func (s *Set) newJWT(m *resourcev1.JwtAuth, file func(string) ([]byte, error)) (*jwtAuth, error) {
-	source := keySource{jwksURL: m.GetJwksUrl(), discoveryURL: m.GetDiscoveryUrl(), file: m.GetJwksFile(), ca: string(m.GetCaPem())}
+	source := keySource{
+		jwksURL: m.GetJwksUrl(), discoveryURL: m.GetDiscoveryUrl(), file: m.GetJwksFile(),
+		ca: string(m.GetCaPem()),
+	}
 	keys, err := s.keySets.get(source, func() (*keySet, error) {
 		if source.isRemote() {
 			client, err := s.fetcher.clientFor(m.GetCaPem())

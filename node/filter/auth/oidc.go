@@ -129,7 +129,8 @@ func (o *OIDC) ReadsHeader(string) bool { return false }
 
 // IsAnonymous implements [filter.LoginFilter].
 func (o *OIDC) IsAnonymous(c *filter.Context) bool {
-	return !bytes.Contains(c.LoginCookies, []byte(o.client+"=")) && !isNavigation(c) && !filter.IsLoginPath(c.Target.Path)
+	return !bytes.Contains(c.LoginCookies, []byte(o.client+"=")) && !isNavigation(c) &&
+		!filter.IsLoginPath(c.Target.Path)
 }
 
 // FilterRequest admits a request with a session, and otherwise starts, completes or ends a login.
@@ -185,7 +186,8 @@ func (o *OIDC) checkSession(jar *cookieJar) (result verified, _ *filter.Response
 		c.User = s.Subject
 		r := c.Reject(http.StatusForbidden, fmt.Sprintf("Your account does not have access to this page: %v.", err), err)
 		r.Links = []filter.Link{o.chooseAccount(pageOf(c)), {Text: "Log out", URL: filter.LogoutPath}}
-		if keys, err := o.provider(); err == nil && keys.metadata.EndSession == "" && o.isEndpoint(keys.metadata.Issuer) {
+		if keys, err := o.provider(); err == nil && keys.metadata.EndSession == "" &&
+			o.isEndpoint(keys.metadata.Issuer) {
 			const text = "If the provider offers no other account, first sign out there"
 			r.Links = append(r.Links, filter.Link{Text: text, URL: keys.metadata.Issuer})
 		}

@@ -149,7 +149,9 @@ func (o *OIDC) startLogin(jar *cookieJar, target string, chooseAccount bool) *fi
 	}
 	jar.set(l.Cookie, l.Browser, loginTimeout)
 
-	options := []oauth2.AuthCodeOption{oauth2.S256ChallengeOption(l.Verifier), oauth2.SetAuthURLParam("nonce", l.Nonce)}
+	options := []oauth2.AuthCodeOption{
+		oauth2.S256ChallengeOption(l.Verifier), oauth2.SetAuthURLParam("nonce", l.Nonce),
+	}
 	if chooseAccount {
 		options = append(options, oauth2.SetAuthURLParam("prompt", p.metadata.accountPrompt()))
 	}
@@ -284,7 +286,8 @@ func (o *OIDC) loginFailed(jar *cookieJar, l *loginState, err error) *filter.Res
 		return jar.redirect(l.returnURL())
 	}
 
-	r := c.Reject(status, fmt.Sprintf("The login failed: %s. The redirect URI is %s", cause, RedirectURI(c)), err)
+	r := c.Reject(status, fmt.Sprintf("The login failed: %s. The redirect URI is %s", cause,
+		RedirectURI(c)), err)
 	r.Links = []filter.Link{{Text: "Try again", URL: o.loginURL(l.target)}}
 	if result == denied {
 		r.Links = append(r.Links, o.chooseAccount(l.target))

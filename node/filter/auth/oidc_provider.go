@@ -72,7 +72,9 @@ func (p *oidcPolicy) redeem(l *loginState, code, issuer string, n needs) (*sessi
 	case err != nil:
 		return nil, err
 	case code == "":
-		return nil, &loginError{http.StatusBadRequest, invalidCallback, errors.New("the code parameter is missing")}
+		return nil, &loginError{
+			http.StatusBadRequest, invalidCallback, errors.New("the code parameter is missing"),
+		}
 	case issuer != "" && issuer != keys.metadata.Issuer && !strings.Contains(keys.metadata.Issuer, tenantVariable):
 		err := fmt.Errorf("the response comes from another issuer, %+.100q", issuer)
 		return nil, &loginError{http.StatusBadRequest, invalidCallback, err}

@@ -60,7 +60,8 @@ func (s *session) lacksClaimsFor(p *oidcPolicy) bool {
 			return true
 		}
 	}
-	return p.needsVerifiedEmail && incomplete("email_verified") || len(p.settings.GetEmailDomains()) > 0 && incomplete("email")
+	return p.needsVerifiedEmail && incomplete("email_verified") ||
+		len(p.settings.GetEmailDomains()) > 0 && incomplete("email")
 }
 
 // needs is the union of what the routes that share a session require from a login. One login must serve all of them,

@@ -130,7 +130,8 @@ func PrintDiff(f output.Format, out, errs io.Writer, from *source.Config, respon
 	var err error
 	if f.Structured() {
 		err = f.Print(out, map[string]any{
-			"revision": response.GetRevision(), "problems": problems, "changes": changes, "opens": openingsOf(problems),
+			"revision": response.GetRevision(), "problems": problems, "changes": changes,
+			"opens": openingsOf(problems),
 		})
 	} else {
 		PrintProblems(errs, from.Name, problems)

@@ -63,7 +63,8 @@ func PrintProblems(to io.Writer, name string, problems []Problem) {
 func LocalProblems(found ...source.Problem) []Problem {
 	out := make([]Problem, 0, len(found))
 	for _, p := range found {
-		out = append(out, Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning, File: p.File})
+		out = append(out, Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning,
+			File: p.File})
 	}
 	return out
 }
