@@ -116,6 +116,7 @@ func (c *Control) assembleDeploy(ledger *traffic.Ledger) {
 	c.Waves = waves.NewRunner(tracker, wo)
 	c.assembleCatalog(tracker, ledger)
 	do.PrepareEndpoints, do.Backends = c.Catalog.Prepare, c.Backends.List
+	do.DeployedRoutes = c.Deploys.ChangedRoutes
 	c.Rollouts = apply.NewRollouts(do, c.activator, c.Waves)
 }
 
@@ -127,7 +128,9 @@ func (c *Control) assembleCatalog(tracker *waves.Tracker, ledger *traffic.Ledger
 		Active:    func() (*model.Resources, error) { return c.Revisions.Resources(c.store.Active()) },
 		Candidate: tracker.StagedBundle,
 	})
-	c.Deploys = &deploy.Deploys{Catalog: c.Catalog, Ledger: ledger, Purge: c.Purges.Purge}
+	c.Deploys = &deploy.Deploys{
+		Catalog: c.Catalog, Ledger: ledger, Purge: c.Purges.Purge, Maintenance: c.OutOfService.InMaintenance,
+	}
 }
 
 func (c *Control) newSites(tracker *waves.Tracker) *sites.Manager {

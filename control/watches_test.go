@@ -388,6 +388,8 @@ func TestLockoutIsAProblem(t *testing.T) {
 		n.serve(counts.Counts{Requests: 9, ClientErrors: 9, Rejected: 9, Denied: 9})
 		testenv.Eventually(t, "the problem", func() bool { return hasFinding(t, c, problems.LockedOut, false) })
 
+		createTeams(t, c, "blog")
+		mustApply(t, c, teamDocument("blog", "v1", "port: 1"))
 		time.Sleep(61 * time.Minute)
 		if !hasFinding(t, c, problems.LockedOut, true) {
 			t.Error("no notice after an hour")

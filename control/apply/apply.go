@@ -41,8 +41,10 @@ type Options struct {
 	Now        func() time.Time
 	// Managed makes this control node supersede every other control node's epoch.
 	Managed bool
-	// Backends returns the health of the active routes' backends. Only Rollouts uses it.
-	Backends func() ([]*operatorv1.BackendSummary, error)
+	// DeployedRoutes returns the routes that a deploy has changed since a time, and Backends the health of
+	// the active routes' backends. Only Rollouts uses them.
+	DeployedRoutes func(since time.Time) []string
+	Backends       func() ([]*operatorv1.BackendSummary, error)
 	// PrepareEndpoints delivers the endpoint lists that a revision needs. Only Rollouts uses it.
 	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string,
 		refusal string, err error)

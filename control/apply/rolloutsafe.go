@@ -122,7 +122,7 @@ func (op *operation) storeWatch(ctx context.Context, p *proposal, m *storev1.Wat
 		previous = resumed(previous)
 	}
 	_, latest := op.Watches.revisionOf(previous)
-	safe.Inherit(m, previous, latest && previous.GetState() == watchRunning, op.Watches.options.Now())
+	p.change.Inherit(m, previous, latest && previous.GetState() == watchRunning, op.Watches.options.Now())
 
 	if err := op.store.StartWatch(audit.WithoutNote(ctx), m); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)

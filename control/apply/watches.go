@@ -209,6 +209,9 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() t
 	for _, closed := range w.rollouts.outOfService.InMaintenance() {
 		r.Excuse(closed.GetRoute())
 	}
+	for _, route := range w.options.DeployedRoutes(revision.Created) {
+		r.Excuse(route)
+	}
 	reach := func(live, _ []string) *fleetv1.UnreachablePools {
 		return probe(ctx, w.options.Fleet, slices.Sorted(maps.Keys(samples)), &fleetv1.PoolProbe{Live: live})
 	}
@@ -226,7 +229,10 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() t
 
 	reason, proven, unproven := r.Evidence()
 	if len(next.GetLockedOut()) > 0 {
-		reason, proven, unproven = describeLockout(next.GetLockedOut()), true, nil
+		unproven = slices.DeleteFunc(unproven, func(route string) bool {
+			return slices.Contains(next.GetLockedOut(), route)
+		})
+		reason, proven = describeLockout(next.GetLockedOut()), len(unproven) == 0
 	}
 	left := duration - time.Since(r.began)
 	if left > 0 || r.Confirming() {
@@ -277,7 +283,7 @@ func (w *Watches) extend(ctx context.Context, m, next *storev1.Watch, r *running
 	reason, proven, _ := r.Evidence()
 	switch {
 	case next.GetUnprovenUntil() == nil:
-	case proven:
+	case proven && len(next.GetLockedOut()) == 0:
 		next.UnprovenUntil, next.Reason = nil, reason
 	case !w.options.Now().Before(next.GetUnprovenUntil().AsTime()), r.sinceUntil > 0 &&
 		len(next.GetUnproven()) == 0:

@@ -18,7 +18,8 @@ import (
 // react rolls back a revision that has regressed, or reports why it cannot.
 func (w *Watches) react(ctx context.Context, m *storev1.Watch, r *runningWatch, result judge.Result) error {
 	if obstacle := r.Obstacle(result); obstacle != nil {
-		return w.regress(ctx, m, result, "that would remove an access restriction, because it "+describeOpening(*obstacle))
+		return w.regress(ctx, m, result,
+			"that would remove an access restriction, because it "+describeOpening(*obstacle))
 	}
 
 	reason, subject := visible.Short(result.Reason, maxReason), fmt.Sprintf("revision %d was", m.GetRevision())

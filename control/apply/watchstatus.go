@@ -59,19 +59,23 @@ func (w *Watches) List() (list []*operatorv1.RolloutStatus) {
 }
 
 // Status returns the wave rollout or watch that concerns a team, or the cluster's owner if team is empty: the
-// caller's own if that is open, else another open one, else the latest. A team sees no other owner's watch.
+// caller's own if that is open, else another open one, else the caller's own if that is unproven or locks
+// clients out, else the latest. A team sees no other owner's watch.
 func (w *Watches) Status(team string) *operatorv1.RolloutStatus {
+	inWaves := w.rollouts.waves.Status()
 	rank := func(s *operatorv1.RolloutStatus) int {
 		running := s.RolloutState().IsOpen() || s.RolloutState() == operatorv1.RolloutWatching
 		switch {
 		case s.GetTeam() == team && (running || s.RolloutState() == operatorv1.RolloutRegressed):
-			return 2
+			return 3
 		case running:
+			return 2
+		case s.GetTeam() != team || inWaves.GetTeam() == team && inWaves.GetRevision() > s.GetRevision():
+		case s.GetUnprovenUntil() != nil || len(s.GetLockedOut()) > 0:
 			return 1
 		}
 		return 0
 	}
-	inWaves := w.rollouts.waves.Status()
 	best := inWaves
 	for _, s := range w.List() {
 		if s.GetRevision() == inWaves.GetRevision() {

@@ -102,7 +102,7 @@ func (c *Counts) Add(more Counts) {
 }
 
 // Good returns the number of requests without a client or server error.
-func (c Counts) Good() uint64 { return difference(c.Requests, c.ClientErrors+c.Errors+c.Silent) }
+func (c Counts) Good() uint64 { return difference(c.Requests, c.ClientErrors+c.Errors) }
 
 // difference returns now - was, or zero if the counter has decreased.
 func difference(now, was uint64) uint64 { return max(now, was) - was }

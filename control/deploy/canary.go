@@ -40,16 +40,17 @@ func (d *deployment) watchMembers(ctx context.Context, percent uint32) (reason s
 		return "", err
 	}
 	line, hasLatency := fmt.Sprintf("sending 100%% of the requests to %s for %s", names, length), false
+	d.oldFailing = mostlyFails(past)
 	if percent < 100 {
 		line = fmt.Sprintf("switching to %s; the old members can take over for up to %s", names, length)
 		canary := newCanaryWatch(d.watch, percent, d.queryNodes(ctx, query))
-		if canary.oldFail = mostlyFails(past); !canary.oldFail {
+		if !d.oldFailing {
 			text := fmt.Sprintf("sending %d%% of the requests to %s for %s", percent, names, length)
 			if reason, err = d.runPhase(ctx, percent, text, query, canary.observe); reason != "" || err != nil {
 				return reason, err
 			}
 		}
-		if canary.oldFail {
+		if d.oldFailing = d.oldFailing || canary.oldFail; d.oldFailing {
 			d.progress("skipping the canary: most requests to the old members fail")
 		}
 		hasLatency = canary.pair.HasLatency() && !canary.oldFail
@@ -65,6 +66,9 @@ func (d *deployment) watchMembers(ctx context.Context, percent uint32) (reason s
 		func(elapsed time.Duration, results reports) (bool, string) {
 			round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(results))*10*time.Millisecond)
 			defer cancel()
+			for _, closed := range d.Maintenance() {
+				delete(w.routes, closed.GetRoute())
+			}
 			return w.observe(elapsed, results, d.Ledger.Sample(round))
 		})
 	if reason == "" && err == nil {
@@ -81,6 +85,9 @@ func (d *deployment) baseline(first, last traffic.Samples) (traffic.ByRoute, err
 	recent.UpdateFailing(first, last)
 	for _, name := range routes {
 		past[name] = recent[name]
+	}
+	for _, closed := range d.Maintenance() {
+		delete(past, closed.GetRoute())
 	}
 	return past, err
 }
@@ -100,7 +107,7 @@ func (d *deployment) runPhase(
 ) (reason string, err error) {
 	err = d.advance(unaudited(), storev1.Deploy_PHASE_WATCHING, func(list *storev1.MemberList) error {
 		list.Members = d.Stage(list.Members, d.Now().Add(d.watch+pendingMargin))
-		list.Deploys[0].CanaryPercent = percent
+		list.Deploys[0].CanaryPercent, list.Deploys[0].OldFailing = percent, d.oldFailing
 		return nil
 	})
 	if err != nil {
@@ -132,6 +139,10 @@ func (d *deployment) runPhase(
 }
 
 func (d *deployment) reportEvidence(w *fullWatch) {
+	if w.needsOld(0.1) {
+		d.warnings = append(d.warnings, fmt.Sprintf(
+			"%d requests were for assets that only the old members have", w.late.old))
+	}
 	served, proven := w.evidence()
 	if proven {
 		d.progress("no regression: " + served)

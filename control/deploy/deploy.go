@@ -46,6 +46,7 @@ type deployment struct {
 	watch, wait, drain time.Duration
 	progress           func(line string)
 	warnings           []string
+	oldFailing         bool
 	switching          bool // the switch has been announced
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/backoff"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/traffic"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -21,6 +22,8 @@ const maxReason = 500
 type Deploys struct {
 	*catalog.Catalog
 	Ledger *traffic.Ledger
+	// Maintenance returns the routes that are closed.
+	Maintenance func() []*fleetv1.Maintenance
 	// Purge removes cached responses from every node.
 	Purge func(
 		ctx context.Context, m *operatorv1.PurgeRequest, routePrefix, author string,

@@ -109,3 +109,16 @@ func summarizeDeploy(service string, r *storev1.Deploy) *operatorv1.DeploySummar
 		Author: r.GetAuthor(), Message: r.GetMessage(), Started: r.GetStarted(), Ended: r.GetEnded(),
 	}
 }
+
+// ChangedRoutes returns the routes whose services have had other members in a deploy since a time.
+func (s *Deploys) ChangedRoutes(since time.Time) (routes []string) {
+	for list := range s.Lists {
+		r := catalog.LatestDeploy(list)
+		if r.GetPhase() == storev1.Deploy_PHASE_WATCHING || r.GetEnded().AsTime().After(since) {
+			d := deployment{Deploys: s, Change: catalog.Change{Key: list.GetKey()}}
+			names, _ := d.routes() // status reports an unreadable revision
+			routes = append(routes, names...)
+		}
+	}
+	return routes
+}

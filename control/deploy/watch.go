@@ -22,6 +22,8 @@ const (
 	unreadyLimit = 5 * time.Second
 	// hangLimit is how long a canary may accumulate requests without a success.
 	hangLimit = 10 * time.Second
+	// pageLoadTime is how long a page of the old version may go on requesting its assets.
+	pageLoadTime = 5 * time.Second
 	// minFullWatch is how long the new members get all requests, at least, before they count as proven.
 	minFullWatch = 10 * time.Second
 	// fewRequests is the number of pending or failed requests that is suspicious, and enoughSuccesses the
@@ -98,8 +100,8 @@ type canaryWatch struct {
 
 func newCanaryWatch(length time.Duration, percent uint32, results reports) *canaryWatch {
 	return &canaryWatch{
-		attempts: newAttempts(results), pair: judge.NewPair(judge.Options{Share: float64(percent) / 100,
-			Length: length}),
+		attempts: newAttempts(results),
+		pair:     judge.NewPair(judge.Options{Share: float64(percent) / 100, Length: length}),
 	}
 }
 
@@ -136,6 +138,8 @@ type fullWatch struct {
 	rescued  *judge.Pair
 	routes   map[string]*judge.Pair
 	previous traffic.Samples
+	// late counts the successes of each version once the pages of the old one should have loaded.
+	late struct{ added, old uint64 }
 	// hasLatency is set if the canary has compared latency, so that the watch may end early.
 	hasLatency bool
 }
@@ -173,11 +177,16 @@ func (w *fullWatch) observe(
 		return true, reason
 	}
 
+	if elapsed > min(w.rescued.Length/2, pageLoadTime) {
+		w.late.added += i.Candidate.Successes + i.Candidate.Redirects
+		w.late.old += i.Baseline.Successes - failed - missed
+	}
+
 	latest, length := traffic.Between(w.previous, samples, 0)
 	if samples != nil {
 		w.previous = samples
 	}
-	proven, confirming := w.hasLatency && w.rescued.Proven(), w.rescued.Confirming()
+	proven, confirming := w.hasLatency && w.rescued.Proven() && !w.needsOld(0.1), w.rescued.Confirming()
 	for _, name := range slices.Sorted(maps.Keys(w.routes)) {
 		p := w.routes[name]
 		p.Observe(judge.Interval{Length: length, Candidate: latest[name].Counts})
@@ -195,7 +204,18 @@ func (w *fullWatch) observe(
 	if w.unready != "" || confirming || elapsed < w.rescued.Length && (!proven || elapsed < minFullWatch) {
 		return false, ""
 	}
+	if w.needsOld(0.5) {
+		return true, fmt.Sprintf("the old members had to serve %d of %d requests, which the new ones lack",
+			w.late.old, w.late.old+w.late.added)
+	}
 	return true, w.noSuccess()
+}
+
+// needsOld reports whether the old members still serve a share of the requests, apart from those that
+// they had in flight.
+func (w *fullWatch) needsOld(share float64) bool {
+	rescued := float64(w.late.old) - float64(w.oldOpen)
+	return rescued >= fewRequests && rescued > share*float64(w.late.old+w.late.added)
 }
 
 // noSuccess returns a reason if there were too few requests for a proof, but nothing suggests that the

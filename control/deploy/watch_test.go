@@ -156,12 +156,13 @@ func TestFullWatch(t *testing.T) {
 		by             time.Duration
 		unproven       bool
 	}{
-		"good":                {shop: ok, checkout: ok, by: minFullWatch},
-		"idle":                {by: length, unproven: true},
-		"one route is idle":   {shop: ok, by: length, unproven: true},
-		"one route fails":     {shop: ok, checkout: failing, reason: "route checkout: ", by: 4 * time.Second},
-		"retries hide errors": {shop: ok, checkout: ok, rescued: 500, reason: "failed", by: 4 * time.Second},
-		"404 for every page":  {shop: ok, checkout: ok, rescued: 404, reason: "4xx", by: 4 * time.Second},
+		"good":                                 {shop: ok, checkout: ok, by: minFullWatch},
+		"idle":                                 {by: length, unproven: true},
+		"one route is idle":                    {shop: ok, by: length, unproven: true},
+		"one route fails":                      {shop: ok, checkout: failing, reason: "route checkout: ", by: 4 * time.Second},
+		"retries hide errors":                  {shop: ok, checkout: ok, rescued: 500, reason: "failed", by: 4 * time.Second},
+		"only the old members have the assets": {shop: ok, checkout: ok, rescued: -1, reason: "had to serve", by: length},
+		"404 for every page":                   {shop: ok, checkout: ok, rescued: 404, reason: "4xx", by: 4 * time.Second},
 	} {
 		r := &report{added: &fleetv1.Counts{Buckets: make([]uint64, 16)}, old: &fleetv1.Counts{Buckets: make([]uint64, 16)}}
 		serve(r.old, 1000, 200, fast)
@@ -175,7 +176,10 @@ func TestFullWatch(t *testing.T) {
 			shop.Add(test.shop)
 			checkout.Add(test.checkout)
 			served := test.shop.Successes + test.checkout.Successes
-			if serve(r.added, served, cmp.Or(test.rescued, 200), fast); test.rescued != 0 {
+			if test.rescued >= 0 { // a missing asset does not count as an attempt
+				serve(r.added, served, cmp.Or(test.rescued, 200), fast)
+			}
+			if test.rescued != 0 {
 				serve(r.old, served, 200, fast)
 			}
 			done, reason = w.observe(elapsed, r.results(), traffic.Samples{"n1": {

@@ -125,7 +125,7 @@ func (p *Pair) outcomesOf(c counts.Counts) outcomes {
 	}
 	o.known = [Slow]float64{Errors: float64(c.KnownFailed), ClientErrors: float64(c.KnownRejected)}
 
-	if p.baseline.Redirects >= 9*p.baseline.Successes {
+	if p.baseline.Redirects > 9*p.baseline.Successes {
 		o.good += float64(c.Redirects - min(c.Redirects, c.KnownRejected))
 	} else {
 		o.bad[ClientErrors] += float64(c.Redirects)
@@ -204,12 +204,15 @@ func bet(t *sequentialTest, m Metric, now, concurrent, usual share) {
 	}
 }
 
-// suspect reports whether known paths fail noticeably more often, whether or not that is significant.
+// suspect reports whether requests fail noticeably more often, whether or not that is significant.
 func (p *Pair) suspect() bool {
-	now, usual := p.outcomesOf(p.candidate), p.outcomesOf(p.baseline)
-	return now.ofKnown(Errors).rate()-usual.ofKnown(Errors).rate() > relevantExcess[Errors]/2 ||
-		now.ofKnown(ClientErrors).rate()-usual.ofKnown(ClientErrors).rate() > relevantExcess[ClientErrors]/2 ||
-		p.Excess()[Errors] > relevantExcess[Errors] || p.total.Waiting > int64(now.good)/2
+	now, usual, excess := p.outcomesOf(p.candidate), p.outcomesOf(p.baseline), p.Excess()
+	for m := range Slow {
+		if now.ofKnown(m).rate()-usual.ofKnown(m).rate() > relevantExcess[m]/2 || excess[m] > relevantExcess[m] {
+			return true
+		}
+	}
+	return p.total.Waiting > int64(now.good)/2
 }
 
 // Counts returns the sums of the observed requests.
@@ -270,7 +273,8 @@ func (p *Pair) Judge(pairs int, ambient Excess) Result {
 		return worse(Errors, "%d requests got no response, and %.0f succeeded, compared with about %.0f",
 			p.total.Waiting, expected-missing, expected)
 	case ambient[ClientErrors] != Ignored && p.handshakes >= max(inARow, missing/p.burst()/2) && p.fell(0.5):
-		return worse(ClientErrors, "about %.0f handshakes failed, and %.0f requests succeeded, compared with about %.0f",
+		return worse(ClientErrors,
+			"about %.0f handshakes failed, and %.0f requests succeeded, compared with about %.0f",
 			p.handshakes, expected-missing, expected)
 	case p.slower.total() >= limit && exceeds(Slow, excess, ambient[Slow]) && p.staysSlow():
 		return worse(Slow, "%d requests were about %.0f times slower than the %d",

@@ -191,6 +191,14 @@ func TestPairAcceptsHarmlessChanges(t *testing.T) {
 	}
 }
 
+func TestRedirectsProveNothingWithoutABaseline(t *testing.T) {
+	p := NewPair(Options{})
+	p.Observe(Interval{Length: tick, Candidate: counts.Counts{Requests: 99, Redirects: 99}})
+	if got := p.Judge(1, Excess{}); got.Verdict != Inconclusive {
+		t.Errorf("got %v, want Inconclusive", got.Verdict)
+	}
+}
+
 func TestPairWithAConcurrentBaseline(t *testing.T) {
 	for name, test := range map[string]struct {
 		added, old visitors

@@ -172,8 +172,9 @@ func (u *update) checkMissed() {
 	for _, name := range slices.Sorted(maps.Keys(u.Missed)) {
 		u.addAfter(missedDelay, &Finding{
 			Kind: NodeOutdated, Subject: name, Severity: Warning,
-			Title:  "Node " + name + " has missed " + u.Missed[name],
-			Detail: "it may still serve what was replaced; reconnect it, stop it, or take it out of the load balancer",
+			Title: "Node " + name + " has missed " + u.Missed[name],
+			Detail: "it may still serve what was replaced; reconnect it, or stop it and run " +
+				"pyservectl node revoke " + quote(name),
 		})
 	}
 }

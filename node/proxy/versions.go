@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
@@ -59,11 +60,15 @@ func isAsset(path []byte) bool {
 	return slices.ContainsFunc(assetExtensions, func(e string) bool { return http1.EqualFold(extension, e) })
 }
 
-// countResponse counts an attempt that got a response. Assets that only one version has say nothing
-// about either version, and a path that both lack counts once.
+// countResponse counts an attempt that got a response. A repeated request counts only if it shows
+// something about a version: an asset that only one has does not, unless a replaced member must still
+// serve it, and a second 404 does not.
 func (fw *forwarder) countResponse(b *upstream.Backend, status int, took time.Duration) {
-	if !fw.attempt.switched || status != http.StatusNotFound && !isAsset(fw.req.ctx.Target.Path) ||
-		status >= http.StatusInternalServerError {
-		b.Attempts.Ended(fw.client.shard, status, took)
+	if fw.attempt.switched && status < http.StatusInternalServerError {
+		state, _ := b.Listed()
+		if status == http.StatusNotFound || isAsset(fw.req.ctx.Target.Path) && state != model.EndpointPending {
+			return
+		}
 	}
+	b.Attempts.Ended(fw.client.shard, status, took)
 }

@@ -57,3 +57,13 @@ func (w *Watch) LockedOut(restricted []string) (routes []string) {
 	}
 	return routes
 }
+
+// withoutDenials removes what a restriction is meant to cause.
+func withoutDenials(i judge.Interval) judge.Interval {
+	c := &i.Candidate
+	rejected := min(c.Denied, c.Rejected)
+	c.Rejected -= rejected
+	c.Redirects -= min(c.Denied-rejected, c.Redirects)
+	i.Handshakes = 0
+	return i
+}

@@ -81,13 +81,14 @@ func union(a, b []string) []string {
 // Inherit adds to a new watch what the owner's previous one, which may be nil, has left undecided.
 // unfinished is set if that watch is still running: the new one then judges both changes against the
 // older baseline.
-func Inherit(m, previous *storev1.Watch, unfinished bool, now time.Time) {
+func (c *Change) Inherit(m, previous *storev1.Watch, unfinished bool, now time.Time) {
 	if previous == nil {
 		return
 	}
 	m.Replaced = proto.CloneOf(previous)
 	m.Replaced.Baselines, m.Replaced.Replaced = nil, nil
-	m.LockedOut, m.LockedOutSince = previous.GetLockedOut(), previous.GetLockedOutSince()
+	m.LockedOut = slices.DeleteFunc(slices.Clone(previous.GetLockedOut()), c.affects) // it may be the fix
+	m.LockedOutSince = previous.GetLockedOutSince()
 	m.Restricted = union(m.Restricted, previous.GetRestricted())
 
 	earlier := map[string]*timestamppb.Timestamp{}

@@ -163,6 +163,7 @@ var (
 	failing = counts.Counts{Requests: 5, Errors: 5, KnownFailed: 5}
 	missing = counts.Counts{Requests: 5, ClientErrors: 5, Rejected: 5, KnownRejected: 5}
 	unknown = counts.Counts{Requests: 5, ClientErrors: 5, Rejected: 5}
+	denied  = counts.Counts{Requests: 5, ClientErrors: 5, Rejected: 5, Denied: 5}
 	scanned = counts.Counts{Requests: 105, Successes: 5, ClientErrors: 100, Rejected: 100, Latency: ok.Latency}
 	slow    = counts.Counts{Requests: 5, Successes: 5, Latency: []uint64{0, 0, 0, 0, 0, 0, 5}}
 	idle    = counts.Counts{}
@@ -233,8 +234,9 @@ func TestWatch(t *testing.T) {
 		"renamed, already failing":  {a: "name: x, path: /a, port: 1", before: load{"a": failing}, during: load{"a": idle, "x": failing}, want: "0 of 300 requests"},
 		"all changed, busy machine": {a: edited, others: ", preserve_host: true", during: load{"a": slow, "b": slow, "c": slow, "d": slow}, want: "no regression"},
 		"all changed, one is slow":  {a: edited, others: ", preserve_host: true", during: load{"a": slow}, want: "slower", within: 20 * time.Second},
-		"rate limit":                {a: a + ", rate_limit: {requests: 1}", during: load{"a": missing}, want: "0 of 300 requests"},
-		"ip":                        {a: a + office, during: load{"a": missing}, want: "0 of 300 requests"},
+		"rate limit":                {a: a + ", rate_limit: {requests: 1}", during: load{"a": denied}, want: "0 of 300 requests"},
+		"ip":                        {a: a + office, during: load{"a": denied}, want: "0 of 300 requests"},
+		"rate limit and 404":        {a: moved + ", rate_limit: {requests: 9}", during: load{"a": missing}, want: "route a", within: 4 * time.Second},
 		"ip and 500":                {a: moved + office, during: load{"a": failing}, want: "route a", within: 4 * time.Second},
 	} {
 		ctx, ch := t.Context(), change(t, []string{a, b, c, d}, []string{test.a, b + test.others, c + test.others, d + test.others})
@@ -359,7 +361,7 @@ func TestLockout(t *testing.T) {
 	for _, step := range []struct {
 		traffic counts.Counts
 		want    string
-	}{{ok, "[]"}, {unknown, "[]"}, {counts.Counts{Requests: 5, Rejected: 5, Denied: 5}, "[a]"}, {idle, "[a]"}, {ok, "[]"}} {
+	}{{ok, "[]"}, {unknown, "[]"}, {denied, "[a]"}, {idle, "[a]"}, {ok, "[]"}} {
 		for range 30 {
 			w.Observe(n.sample(t.Context()))
 			n.serve(load{"a": step.traffic})

@@ -45,8 +45,10 @@ type watched struct {
 	// accepted is set if the user has accepted the route's predicted harm. Errors from a backend are
 	// never that harm.
 	accepted bool
-	ignored  judge.Excess
-	lockout  lockout
+	// restricted is set if the route is meant to deny more clients.
+	restricted bool
+	ignored    judge.Excess
+	lockout    lockout
 }
 
 // NewWatch starts or resumes a stored watch.
@@ -100,16 +102,17 @@ func (w *Watch) route(name string) *watched {
 	// A part of a route's requests may always have been slower, or rare.
 	partial := from != name && c.after.Routes[from] != nil ||
 		slices.Contains(slices.Collect(maps.Values(w.stored.GetPredecessors())), name)
+	restricted := c.limits(name) || slices.Contains(w.stored.GetRestricted(), name)
 
 	r := &watched{
-		Pair: w.newPair(partial, sources...), affected: w.affects(name) && c.after.Routes[name] != nil,
+		Pair: w.newPair(partial || restricted, sources...), restricted: restricted,
+		affected: w.affects(name) && c.after.Routes[name] != nil,
+		accepted: slices.Contains(w.stored.GetAccepted(), name), excused: !succeeds(c.after.Routes[name]),
 	}
-	r.accepted = slices.Contains(w.stored.GetAccepted(), name)
-	r.excused = !succeeds(c.after.Routes[name])
-	if partial || r.accepted || c.limits(name) {
+	if partial || r.accepted || restricted {
 		r.ignored[judge.Slow] = judge.Ignored
 	}
-	if r.accepted || c.limits(name) || slices.Contains(w.stored.GetRestricted(), name) {
+	if r.accepted {
 		r.ignored[judge.ClientErrors] = judge.Ignored
 	}
 	r.lockout.locked = slices.Contains(w.stored.GetLockedOut(), name)
@@ -144,11 +147,12 @@ func (w *Watch) Observe(samples traffic.Samples) {
 		if w.change.affectsConnections(name) {
 			i.Handshakes = handshakes
 		}
+		if r.restricted {
+			r.lockout.observe(i)
+			i = withoutDenials(i)
+		}
 		r.Observe(i)
 		r.excused = r.excused || r.accepted && i.Candidate.NoResponse > 0
-		if r.ignored[judge.ClientErrors] == judge.Ignored {
-			r.lockout.observe(i)
-		}
 		r.excused = r.excused || w.Foreign != nil && w.Foreign(name)
 		if !r.excused && (w.affects(name) || name == Unrouted) {
 			combined.Add(i.Candidate)

@@ -67,6 +67,8 @@ func servedEndpoints(list *storev1.MemberList) []model.Endpoint {
 		case percent < 100:
 		case added.Has(e.Address):
 			e.State = model.EndpointCanary
+		case leaving.Has(e.Address) && len(pending) > 0 && r.GetOldFailing():
+			e.State = model.EndpointPending
 		case leaving.Has(e.Address) && len(pending) > 0:
 			e.State, e.Weight = model.EndpointPending, model.ReplacedWeight
 		}

@@ -76,7 +76,8 @@ func DescribeRollout(m *operatorv1.RolloutStatus) string {
 		return "no revision has been rolled out in waves yet: run pyservectl apply --strategy waves FILE"
 	case operatorv1.RolloutDone:
 		if until := m.GetUnprovenUntil(); until != nil {
-			reason += "; a changed route that fails is rolled back until " + until.AsTime().Local().Format(time.TimeOnly)
+			reason += "; a changed route that fails is rolled back until " +
+				until.AsTime().Local().Format(time.TimeOnly)
 		}
 		if m.GetWatch() {
 			return fmt.Sprintf("done: the watch of revision %d has ended%s", m.GetRevision(), reason)

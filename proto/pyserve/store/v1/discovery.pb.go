@@ -181,14 +181,16 @@ type Deploy struct {
 	// 1 to 100.
 	CanaryPercent uint32 `protobuf:"varint,2,opt,name=canary_percent,json=canaryPercent,proto3" json:"canary_percent,omitempty"`
 	// The following fields are as in pyserve.operator.v1.DeploySummary. started identifies the deploy.
-	Members       []string               `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
-	RolledBack    bool                   `protobuf:"varint,4,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	Kind          string                 `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
-	Author        string                 `protobuf:"bytes,7,opt,name=author,proto3" json:"author,omitempty"`
-	Message       string                 `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
-	Started       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=started,proto3" json:"started,omitempty"`
-	Ended         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=ended,proto3" json:"ended,omitempty"`
+	Members    []string               `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	RolledBack bool                   `protobuf:"varint,4,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
+	Reason     string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	Kind       string                 `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
+	Author     string                 `protobuf:"bytes,7,opt,name=author,proto3" json:"author,omitempty"`
+	Message    string                 `protobuf:"bytes,8,opt,name=message,proto3" json:"message,omitempty"`
+	Started    *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=started,proto3" json:"started,omitempty"`
+	Ended      *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=ended,proto3" json:"ended,omitempty"`
+	// The old members mostly fail, so they get no request while the new ones get 100 percent.
+	OldFailing    bool `protobuf:"varint,11,opt,name=old_failing,json=oldFailing,proto3" json:"old_failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -293,6 +295,13 @@ func (x *Deploy) GetEnded() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Deploy) GetOldFailing() bool {
+	if x != nil {
+		return x.OldFailing
+	}
+	return false
+}
+
 // Member is an endpoint and its origin.
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -394,7 +403,7 @@ const file_pyserve_store_v1_discovery_proto_rawDesc = "" +
 	"\verror_since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"errorSince\x122\n" +
 	"\adeploys\x18\x05 \x03(\v2\x18.pyserve.store.v1.DeployR\adeploys\x12\x1a\n" +
-	"\bprevious\x18\x06 \x03(\tR\bprevious\"\xd5\x03\n" +
+	"\bprevious\x18\x06 \x03(\tR\bprevious\"\xf6\x03\n" +
 	"\x06Deploy\x124\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1e.pyserve.store.v1.Deploy.PhaseR\x05phase\x12%\n" +
 	"\x0ecanary_percent\x18\x02 \x01(\rR\rcanaryPercent\x12\x18\n" +
@@ -407,7 +416,9 @@ const file_pyserve_store_v1_discovery_proto_rawDesc = "" +
 	"\amessage\x18\b \x01(\tR\amessage\x124\n" +
 	"\astarted\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x120\n" +
 	"\x05ended\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\"m\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x1f\n" +
+	"\vold_failing\x18\v \x01(\bR\n" +
+	"oldFailing\"m\n" +
 	"\x05Phase\x12\x15\n" +
 	"\x11PHASE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0ePHASE_CHECKING\x10\x01\x12\x12\n" +
