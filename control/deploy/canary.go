@@ -139,10 +139,7 @@ func (d *deployment) runPhase(
 }
 
 func (d *deployment) reportEvidence(w *fullWatch) {
-	if w.needsOld(0.1) {
-		d.warnings = append(d.warnings, fmt.Sprintf(
-			"%d requests were for assets that only the old members have", w.late.old))
-	}
+	d.warnings = append(d.warnings, w.doubts()...)
 	served, proven := w.evidence()
 	if proven {
 		d.progress("no regression: " + served)

@@ -255,8 +255,29 @@ func (w *fullWatch) evidence() (text string, proven bool) {
 
 	text = fmt.Sprintf("the new members served %s (%d failed)",
 		visible.Count(int(sum.Requests), "request"), sum.Errors)
+	if successes < enoughSuccesses && sum.Requests > successes+sum.Errors {
+		text += fmt.Sprintf(", of which %d succeeded", successes)
+	}
 	if successes >= enoughSuccesses && len(idle) > 0 {
 		text += ", but had no success on route " + catalog.Abbreviate(idle)
 	}
 	return text, successes >= enoughSuccesses && len(idle) == 0
+}
+
+// doubts describes what may be harm, but could not be told from a scanner or from old pages.
+func (w *fullWatch) doubts() (warnings []string) {
+	if w.needsOld(0.1) {
+		warnings = append(warnings,
+			fmt.Sprintf("%d requests were for assets that only the old members have", w.late.old))
+	}
+	for _, name := range slices.Sorted(maps.Keys(w.routes)) {
+		p := w.routes[name]
+		now, _ := p.Counts()
+		if more := p.Excess()[judge.ClientErrors]; more >= 0.25 && now.Requests >= 2*enoughSuccesses {
+			return append(warnings, fmt.Sprintf("route %s: %d of %d requests were rejected or redirected, "+
+				"far more than before; unless that is a scanner, run deploy --rollback",
+				name, now.Rejected+now.Redirects, now.Requests))
+		}
+	}
+	return warnings
 }

@@ -150,13 +150,14 @@ func TestFullWatch(t *testing.T) {
 	ok := counts.Counts{Requests: 5, Successes: 5}
 	failing := counts.Counts{Requests: 5, Errors: 5, KnownFailed: 5}
 	for name, test := range map[string]struct {
-		shop, checkout counts.Counts // per tick
-		rescued        int           // the status of the new members, if the old ones then respond
-		reason         string
-		by             time.Duration
-		unproven       bool
+		shop, checkout  counts.Counts // per tick
+		rescued         int           // the status of the new members, if the old ones then respond
+		reason          string
+		by              time.Duration
+		unproven, doubt bool
 	}{
 		"good":                                 {shop: ok, checkout: ok, by: minFullWatch},
+		"new paths get 404":                    {shop: ok, checkout: counts.Counts{Requests: 15, Successes: 5, Rejected: 10}, by: length, doubt: true},
 		"idle":                                 {by: length, unproven: true},
 		"one route is idle":                    {shop: ok, by: length, unproven: true},
 		"one route fails":                      {shop: ok, checkout: failing, reason: "route checkout: ", by: 4 * time.Second},
@@ -190,6 +191,9 @@ func TestFullWatch(t *testing.T) {
 
 		if !strings.Contains(reason, test.reason) || (reason == "") != (test.reason == "") || elapsed > test.by {
 			t.Errorf("%s: got %q after %v, want %q within %v", name, reason, elapsed, test.reason, test.by)
+		}
+		if got := w.doubts(); reason == "" && (got != nil) != test.doubt {
+			t.Errorf("%s: got the warnings %q", name, got)
 		}
 		if text, proven := w.evidence(); reason == "" && proven == test.unproven {
 			t.Errorf("%s: proven = %t (%s)", name, proven, text)

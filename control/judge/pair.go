@@ -83,8 +83,9 @@ type Pair struct {
 	latency counts.Histogram // after the warm-up
 	slower  sequentialTest
 
-	// worked is set if most of the candidate's first requests succeeded, which settled reports as known.
-	worked, settled bool
+	// worked is set for the metrics that were rare in the first requests, once settled is.
+	worked  [Slow]bool
+	settled bool
 	// hiccupAt, failingAt and waitingAt are the times of the first regression, of the first failure of
 	// a known path, and since which more requests than at first have been waiting. Zero means never.
 	hiccupAt, failingAt, waitingAt time.Duration
@@ -171,8 +172,11 @@ func (p *Pair) Observe(i Interval) {
 	}
 
 	if !p.settled && p.elapsed >= outageLimit && p.outcomesOf(p.candidate).good >= minRequests {
-		now := p.outcomesOf(p.candidate)
-		p.worked, p.settled = now.bad[Errors]+now.known[ClientErrors] <= now.good/6, true
+		excess := p.Excess()
+		for m := range Slow {
+			p.worked[m] = excess[m] < 0.15
+		}
+		p.settled = true
 	}
 }
 
@@ -258,7 +262,7 @@ func (p *Pair) Judge(pairs int, ambient Excess) Result {
 		if !p.replaced(m, limit, ambient[m]) {
 			continue
 		}
-		if p.worked && !p.Confirming() {
+		if p.worked[m] && !p.Confirming() {
 			p.hiccupAt, p.evidence = p.elapsed, newEvidence()
 			break
 		}
@@ -272,7 +276,7 @@ func (p *Pair) Judge(pairs int, ambient Excess) Result {
 	case ambient[Errors] < 0.5 && p.hangs():
 		return worse(Errors, "%d requests got no response, and %.0f succeeded, compared with about %.0f",
 			p.total.Waiting, expected-missing, expected)
-	case ambient[ClientErrors] != Ignored && p.handshakes >= max(inARow, missing/p.burst()/2) && p.fell(0.5):
+	case ambient[ClientErrors] != Ignored && p.handshakes >= max(inARow, missing/p.burst()/2) && p.fell(0.5, 3):
 		return worse(ClientErrors,
 			"about %.0f handshakes failed, and %.0f requests succeeded, compared with about %.0f",
 			p.handshakes, expected-missing, expected)
@@ -311,8 +315,9 @@ func (p *Pair) replaced(m Metric, limit, ambient float64) bool {
 	expected, missing := p.shortfall()
 	switch {
 	case m == ClientErrors:
-		return p.fell(0.5) && added >= missing/p.burst() ||
-			p.fell(0.2) && missing >= added/2 && added >= missing/2
+		// A scanner rarely adds just as many requests as a lull takes away, so that needs less proof.
+		balanced := missing >= added/2 && added >= missing/2
+		return p.fell(0.5, 3) && added >= missing/p.burst() || balanced && p.fell(0.3, 2)
 	case p.exposure() == 0 || usual.good < minRequests: // there is no rate to fall from
 		return true
 	case p.Partial:
@@ -347,14 +352,14 @@ func (p *Pair) burst() float64 {
 	return min(max(float64(p.baseline.Successes)/float64(p.baseline.ActiveSeconds), 1), maxBurst)
 }
 
-// fell reports whether successes have fallen by a share, and by three standard deviations. A concurrent
+// fell reports whether successes have fallen by a share, and by some standard deviations. A concurrent
 // baseline shows the lulls itself.
-func (p *Pair) fell(by float64) bool {
+func (p *Pair) fell(by, deviations float64) bool {
 	if p.Partial {
 		by = 1
 	}
 	expected, missing := p.shortfall()
-	return expected > 0 && missing >= by*expected && (p.Share > 0 || missing*missing >= 9*p.burst()*expected)
+	return expected > 0 && missing >= by*expected && (p.Share > 0 || missing >= deviations*math.Sqrt(p.burst()*expected))
 }
 
 // hangs reports whether requests that never finish have replaced successes.
@@ -363,8 +368,8 @@ func (p *Pair) hangs() bool {
 	if p.waitingAt == 0 || float64(p.total.Waiting) < max(inARow, missing/p.burst()/2) {
 		return false
 	}
-	return p.elapsed-p.waitingAt >= min(hangLimit, p.Length*3/4) && p.fell(0.9) ||
-		p.elapsed >= partialHangLimit && float64(p.total.Waiting) >= missing/2 && p.fell(0.2)
+	return p.elapsed-p.waitingAt >= min(hangLimit, p.Length*3/4) && p.fell(0.9, 3) ||
+		p.elapsed >= partialHangLimit && float64(p.total.Waiting) >= missing/2 && p.fell(0.2, 3)
 }
 
 // staysSlow reports whether a slowdown shows in the whole comparison, unlike a load spike after a quick
