@@ -226,7 +226,12 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() t
 	if result := r.Regression(reach, w.unhealthy()); result.Verdict == judge.Worse {
 		return w.react(ctx, m, r, result)
 	}
+	return w.conclude(ctx, m, next, r)
+}
 
+// conclude reports the progress of a running watch without a regression, and ends it when its time is up.
+// next is the result of pending.
+func (w *Watches) conclude(ctx context.Context, m, next *storev1.Watch, r *runningWatch) error {
 	reason, proven, unproven := r.Evidence()
 	if len(next.GetLockedOut()) > 0 {
 		unproven = slices.DeleteFunc(unproven, func(route string) bool {
@@ -234,14 +239,15 @@ func (w *Watches) advance(ctx context.Context, m *storev1.Watch, sample func() t
 		})
 		reason, proven = describeLockout(next.GetLockedOut()), len(unproven) == 0
 	}
-	left := duration - time.Since(r.began)
+
+	left := m.GetDuration().AsDuration() - time.Since(r.began)
 	if left > 0 || r.Confirming() {
 		w.progress.Store(r.id, fmt.Sprintf("%s left; so far, %s", max(left, 0).Round(time.Second), reason))
 		return w.update(ctx, next, m)
 	}
 
-	next.State, next.Reason, next.Unproven, next.Replaced = watchDone, visible.Short(reason, maxReason),
-		unproven, nil
+	next.State, next.Reason = watchDone, visible.Short(reason, maxReason)
+	next.Unproven, next.Replaced = unproven, nil
 	if proven || !w.options.Now().Before(next.GetUnprovenUntil().AsTime()) {
 		next.UnprovenUntil, next.Unproven, next.Restricted = nil, nil, next.GetLockedOut()
 	}
@@ -285,8 +291,8 @@ func (w *Watches) extend(ctx context.Context, m, next *storev1.Watch, r *running
 	case next.GetUnprovenUntil() == nil:
 	case proven && len(next.GetLockedOut()) == 0:
 		next.UnprovenUntil, next.Reason = nil, reason
-	case !w.options.Now().Before(next.GetUnprovenUntil().AsTime()), r.sinceUntil > 0 &&
-		len(next.GetUnproven()) == 0:
+	case !w.options.Now().Before(next.GetUnprovenUntil().AsTime()),
+		r.sinceUntil > 0 && len(next.GetUnproven()) == 0:
 		next.UnprovenUntil = nil
 	}
 	if next.GetUnprovenUntil() == nil {

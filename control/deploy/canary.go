@@ -40,6 +40,7 @@ func (d *deployment) watchMembers(ctx context.Context, percent uint32) (reason s
 		return "", err
 	}
 	line, hasLatency := fmt.Sprintf("sending 100%% of the requests to %s for %s", names, length), false
+	var served counts.Counts
 	d.oldFailing = mostlyFails(past)
 	if percent < 100 {
 		line = fmt.Sprintf("switching to %s; the old members can take over for up to %s", names, length)
@@ -53,6 +54,7 @@ func (d *deployment) watchMembers(ctx context.Context, percent uint32) (reason s
 		if d.oldFailing = d.oldFailing || canary.oldFail; d.oldFailing {
 			d.progress("skipping the canary: most requests to the old members fail")
 		}
+		served, _ = canary.pair.Counts()
 		hasLatency = canary.pair.HasLatency() && !canary.oldFail
 	}
 
@@ -61,7 +63,7 @@ func (d *deployment) watchMembers(ctx context.Context, percent uint32) (reason s
 		return "", err
 	}
 	w := newFullWatch(d.watch, hasLatency, past, d.queryNodes(ctx, query))
-	d.switching = percent < 100
+	w.canary, d.switching = served, percent < 100
 	reason, err = d.runPhase(ctx, 100, line, query,
 		func(elapsed time.Duration, results reports) (bool, string) {
 			round, cancel := context.WithTimeout(ctx, roundTimeout+time.Duration(len(results))*10*time.Millisecond)

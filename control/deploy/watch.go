@@ -140,6 +140,8 @@ type fullWatch struct {
 	previous traffic.Samples
 	// late counts the successes of each version once the pages of the old one should have loaded.
 	late struct{ added, old uint64 }
+	// canary holds the new members' attempts before the watch.
+	canary counts.Counts
 	// hasLatency is set if the canary has compared latency, so that the watch may end early.
 	hasLatency bool
 }
@@ -228,14 +230,14 @@ func (w *fullWatch) noSuccess() string {
 		past.Add(p.Past)
 	}
 	hidden, _ := w.rescued.Counts()
-	failed := sum.Errors + sum.KnownRejected + hidden.Errors + hidden.Rejected
+	failed := sum.Errors + sum.KnownRejected + hidden.Errors + hidden.Rejected + w.canary.Errors
 
-	if w.rescued.Successes() > min(sum.Redirects, sum.KnownRejected) || failed == 0 ||
+	if w.canary.Successes+w.rescued.Successes() > min(sum.Redirects, sum.KnownRejected) || failed == 0 ||
 		isFailing(past) && failed < fewRequests {
 		return ""
 	}
 	return fmt.Sprintf("none of %d requests succeeded, compared with %d of %d on the old members",
-		sum.Requests, past.Good(), past.Requests)
+		sum.Requests+w.canary.Requests, past.Good(), past.Requests)
 }
 
 // evidence describes the new members' requests, and reports whether they prove the deploy.

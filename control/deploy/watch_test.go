@@ -154,10 +154,12 @@ func TestFullWatch(t *testing.T) {
 		rescued         int           // the status of the new members, if the old ones then respond
 		reason          string
 		by              time.Duration
+		canaryErrors    uint64
 		unproven, doubt bool
 	}{
-		"good":                                 {shop: ok, checkout: ok, by: minFullWatch},
-		"new paths get 404":                    {shop: ok, checkout: counts.Counts{Requests: 15, Successes: 5, Rejected: 10}, by: length, doubt: true},
+		"good":              {shop: ok, checkout: ok, by: minFullWatch},
+		"new paths get 404": {shop: ok, checkout: counts.Counts{Requests: 15, Successes: 5, Rejected: 10}, by: length, doubt: true},
+		"only the canary had a request, which failed": {canaryErrors: 1, reason: "none of", by: length},
 		"idle":                                 {by: length, unproven: true},
 		"one route is idle":                    {shop: ok, by: length, unproven: true},
 		"one route fails":                      {shop: ok, checkout: failing, reason: "route checkout: ", by: 4 * time.Second},
@@ -169,6 +171,8 @@ func TestFullWatch(t *testing.T) {
 		serve(r.old, 1000, 200, fast)
 		past := traffic.Usage{Counts: counts.Counts{Requests: 500, Successes: 500}, Seconds: 50}
 		w := newFullWatch(length, true, traffic.ByRoute{"shop": past, "checkout": past}, r.results())
+
+		w.canary = counts.Counts{Requests: test.canaryErrors, Errors: test.canaryErrors}
 
 		var shop, checkout counts.Counts
 		elapsed, done, reason := time.Duration(0), false, ""

@@ -80,8 +80,8 @@ type Pair struct {
 	elapsed         time.Duration
 	evidence
 
-	latency counts.Histogram // after the warm-up
-	slower  sequentialTest
+	latency counts.Histogram  // after the warm-up
+	slower  [2]sequentialTest // from the start, and after the warm-up
 
 	// worked is set for the metrics that were rare in the first requests, once settled is.
 	worked  [Slow]bool
@@ -109,7 +109,8 @@ func newEvidence() (e evidence) {
 
 // NewPair returns a Pair without observations.
 func NewPair(o Options) *Pair {
-	return &Pair{Options: o, baseline: o.Past, evidence: newEvidence(), slower: newSingleTest()}
+	slower := [2]sequentialTest{newSingleTest(), newSingleTest()}
+	return &Pair{Options: o, baseline: o.Past, evidence: newEvidence(), slower: slower}
 }
 
 // outcomes divides requests into the usual successes and what may replace them.
@@ -164,11 +165,14 @@ func (p *Pair) Observe(i Interval) {
 		bet(&p.known[m], m, now.ofKnown(m), concurrent.ofKnown(m), usual.ofKnown(m))
 	}
 
+	from := slowBucket(p.baseline.Latency)
+	slow := func(h counts.Histogram) share { return share{float64(h.From(from)), float64(h.From(0))} }
+	tests := p.slower[:1]
 	if began >= p.warmUp() {
-		p.latency = p.latency.Plus(i.Candidate.Latency)
-		from := slowBucket(p.baseline.Latency)
-		slow := func(h counts.Histogram) share { return share{float64(h.From(from)), float64(h.From(0))} }
-		bet(&p.slower, Slow, slow(i.Candidate.Latency), slow(i.Baseline.Latency), slow(p.baseline.Latency))
+		p.latency, tests = p.latency.Plus(i.Candidate.Latency), p.slower[:]
+	}
+	for n := range tests {
+		bet(&tests[n], Slow, slow(i.Candidate.Latency), slow(i.Baseline.Latency), slow(p.baseline.Latency))
 	}
 
 	if !p.settled && p.elapsed >= outageLimit && p.outcomesOf(p.candidate).good >= minRequests {
@@ -280,7 +284,7 @@ func (p *Pair) Judge(pairs int, ambient Excess) Result {
 		return worse(ClientErrors,
 			"about %.0f handshakes failed, and %.0f requests succeeded, compared with about %.0f",
 			p.handshakes, expected-missing, expected)
-	case p.slower.total() >= limit && exceeds(Slow, excess, ambient[Slow]) && p.staysSlow():
+	case exceeds(Slow, excess, ambient[Slow]) && p.staysSlow(limit):
 		return worse(Slow, "%d requests were about %.0f times slower than the %d",
 			p.latency.From(0), math.Pow(bucketRatio, excess), p.baseline.Latency.From(0))
 	case p.Successes() >= minRequests:
@@ -373,9 +377,10 @@ func (p *Pair) hangs() bool {
 }
 
 // staysSlow reports whether a slowdown shows in the whole comparison, unlike a load spike after a quick
-// start.
-func (p *Pair) staysSlow() bool {
-	return meanBucket(p.total.Latency)-meanBucket(p.baseline.Latency) >= relevantExcess[Slow]
+// start, and still after the warm-up. Having been proven once, it needs less proof then.
+func (p *Pair) staysSlow(limit float64) bool {
+	return p.slower[0].total() >= limit && p.slower[1].total() >= math.Sqrt(limit) &&
+		meanBucket(p.total.Latency)-meanBucket(p.baseline.Latency) >= relevantExcess[Slow]
 }
 
 func (p *Pair) symptom(m Metric) string {

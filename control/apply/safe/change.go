@@ -223,8 +223,8 @@ func (c *Change) limits(route string) bool {
 		return false
 	}
 	a := c.beforeByKey[model.RouteKey(b)]
-	return c.tightened()[route] || a == nil &&
-		slices.ContainsFunc(model.AccessOptions, func(o model.Option) bool { return o.IsSet(b) }) ||
+	protected := slices.ContainsFunc(model.AccessOptions, func(o model.Option) bool { return o.IsSet(b) })
+	return c.tightened()[route] || a == nil && protected ||
 		b.GetRateLimit() != nil && !proto.Equal(a.GetRateLimit(), b.GetRateLimit())
 }
 
