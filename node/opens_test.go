@@ -195,7 +195,7 @@ func TestEveryOpeningIsReported(t *testing.T) {
 
 		for from, to := range []int{1, 0} {
 			found := opens.Find(configs[from], configs[to])
-			if inBundles := opens.FindInBundles(bundles[from], bundles[to]); fmt.Sprint(inBundles) != fmt.Sprint(found) {
+			if inBundles := bundle.Openings(bundles[from], bundles[to]); fmt.Sprint(inBundles) != fmt.Sprint(found) {
 				r.Fatalf("from\n%sto\n%sgot %v in the bundles, want %v", sketches[from], sketches[to], inBundles, found)
 			}
 			warns := slices.ContainsFunc(found, func(o opens.Opening) bool { return o.Kind != opens.Added })

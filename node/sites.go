@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/opens"
 	"github.com/pyserve/pyserve/config/site"
@@ -32,7 +33,7 @@ func (g *Generation) fileSources(match func(*proxy.Route) bool) (sources []*file
 func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) bool {
 	var hosts []string
 	if other != nil && len(g.withFiles) > 0 {
-		for _, o := range opens.FindInBundles(other.bundle, g.bundle) {
+		for _, o := range bundle.Openings(other.bundle, g.bundle) {
 			if o.Kind != opens.Added {
 				hosts = append(hosts, o.Hosts...)
 			}

@@ -55,16 +55,11 @@ const maxSteps = 20_000_000
 
 // Find returns the most serious opening of each route, sorted by route.
 func Find(before, after *model.Resources) []Opening {
-	changed := changedRoutes(before, after)
-	everything := reachesAll(before, after, changed)
-	if len(changed) == 0 && !everything {
+	include := Relevant(before, after)
+	if include == nil {
 		return nil
 	}
 
-	include := func(*resourcev1.Route) bool { return true }
-	if !everything {
-		include = newScope(changed).overlaps
-	}
 	c := &comparison{
 		before: newTable(before, include), after: newTable(after, include),
 		guards: newGuards(before, after), found: map[string]Opening{}, steps: maxSteps,
@@ -85,10 +80,18 @@ func Find(before, after *model.Resources) []Opening {
 
 func equal[M proto.Message](a, b M) bool { return proto.Equal(a, b) }
 
-// reachesAll reports whether a change can open routes that do not overlap the changed ones.
-func reachesAll(a, b *model.Resources, changed []*resourcev1.Route) bool {
-	return !maps.EqualFunc(a.Listeners(), b.Listeners(), equal) ||
-		slices.ContainsFunc(changed, func(r *resourcev1.Route) bool { return identityHeaders(r) != nil })
+// Relevant returns a function that selects the routes that [Find] needs besides the changed ones, or nil
+// if the change can open nothing.
+func Relevant(before, after *model.Resources) func(*resourcev1.Route) bool {
+	changed := changedRoutes(before, after)
+	switch {
+	case !maps.EqualFunc(before.Listeners(), after.Listeners(), equal),
+		slices.ContainsFunc(changed, func(r *resourcev1.Route) bool { return identityHeaders(r) != nil }):
+		return func(*resourcev1.Route) bool { return true }
+	case len(changed) == 0:
+		return nil
+	}
+	return newScope(changed).overlaps
 }
 
 // changedRoutes returns both versions of the routes that differ in their match or access rules.

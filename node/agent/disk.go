@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/bundle"
-	"github.com/pyserve/pyserve/config/opens"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -130,7 +129,7 @@ func (a *Agent) save(staged *bundle.Staged, release *fleetv1.Release, b *bundle.
 	m := &a.disk
 	fallback := bundle.KeepPrevious
 	switch {
-	case m.bundle == nil || len(opens.FindInBundles(b, m.bundle)) > 0:
+	case m.bundle == nil || len(bundle.Openings(b, m.bundle)) > 0:
 		fallback = bundle.KeepNone // a restart must not let in what b keeps out
 	case previousPassed:
 		fallback = bundle.KeepCurrent

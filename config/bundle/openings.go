@@ -1,24 +1,24 @@
-package opens
+package bundle
 
 import (
 	"slices"
 
-	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/opens"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// FindInBundles is like [Find]. It keeps only the changed routes and their neighbors in memory, because
+// Openings is like [opens.Find]. It keeps only the changed routes and their neighbors in memory, because
 // a node calls it for every revision. A bundle that cannot be decoded counts as an opening.
-func FindInBundles(before, after *bundle.Bundle) []Opening {
+func Openings(before, after *Bundle) []opens.Opening {
 	a, b, err := decodeChange(before, after)
 	if err != nil {
-		return []Opening{{Reason: err.Error(), Kind: Weakened, Hosts: []string{""}}}
+		return []opens.Opening{{Reason: err.Error(), Kind: opens.Weakened, Hosts: []string{""}}}
 	}
-	return Find(a, b)
+	return opens.Find(a, b)
 }
 
-func decodeChange(before, after *bundle.Bundle) (a, b *model.Resources, err error) {
+func decodeChange(before, after *Bundle) (a, b *model.Resources, err error) {
 	if a, err = decodeWithout(before, after); err != nil {
 		return nil, nil, err
 	}
@@ -26,10 +26,8 @@ func decodeChange(before, after *bundle.Bundle) (a, b *model.Resources, err erro
 		return nil, nil, err
 	}
 
-	changed := changedRoutes(a, b)
-	everything := reachesAll(a, b, changed)
-	near, routes := newScope(changed), after.Section(model.KindRoute)
-	for i := 0; i < routes.Len() && (everything || len(changed) > 0); i++ {
+	relevant, routes := opens.Relevant(a, b), after.Section(model.KindRoute)
+	for i := 0; i < routes.Len() && relevant != nil; i++ {
 		stored, r := routes.At(i), &resourcev1.Route{}
 		if b.Routes[stored.Name] != nil {
 			continue
@@ -37,7 +35,7 @@ func decodeChange(before, after *bundle.Bundle) (a, b *model.Resources, err erro
 		if err := stored.Decode(r); err != nil {
 			return nil, nil, err
 		}
-		if everything || near.overlaps(r) {
+		if relevant(r) {
 			a.Routes[stored.Name], b.Routes[stored.Name] = r, r
 		}
 	}
@@ -49,7 +47,7 @@ func decodeChange(before, after *bundle.Bundle) (a, b *model.Resources, err erro
 }
 
 // decodeWithout decodes the listeners and files of b, and the routes that other lacks.
-func decodeWithout(b, other *bundle.Bundle) (*model.Resources, error) {
+func decodeWithout(b, other *Bundle) (*model.Resources, error) {
 	routes := b.Section(model.KindRoute)
 	changed := map[string]bool{}
 	for i, old := range routes.Unchanged(other.Section(model.KindRoute)) {
@@ -57,14 +55,14 @@ func decodeWithout(b, other *bundle.Bundle) (*model.Resources, error) {
 			changed[routes.At(i).Name] = true
 		}
 	}
-	return b.DecodeFunc(func(k bundle.Key) bool {
+	return b.DecodeFunc(func(k Key) bool {
 		return k.Kind == model.KindRoute && changed[k.Name] ||
 			slices.Contains([]model.Kind{model.KindListener, model.KindFile}, k.Kind)
 	})
 }
 
 // decodePools adds the pools of r's routes.
-func decodePools(r *model.Resources, b *bundle.Bundle) error {
+func decodePools(r *model.Resources, b *Bundle) error {
 	pools := b.Section(model.KindPool)
 	for _, route := range r.Routes {
 		names := []string{route.GetPool()}
