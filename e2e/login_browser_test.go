@@ -126,6 +126,6 @@ func TestLoginInABrowser(t *testing.T) {
 	one.open(site + "/app")
 	logIn(one, "guest", "/app")
 	one.shows("body", "403 Forbidden", "claim groups")
-	one.open(one.evaluate(`document.querySelector("a").href`))
+	one.open(one.evaluate(`document.querySelector("a[href$=logout]").href`))
 	one.shows("h1", "Provider logout")
 }

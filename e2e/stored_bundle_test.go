@@ -61,12 +61,20 @@ func damageBundle(t *testing.T, n *daemon) {
 
 // TestCorruptBundleIsSkipped checks that the node serves the previous bundle, reports the corruption, and
 // refetches the latest bundle from the control node.
+// added returns a config that keeps a route and adds another. A node would not fall back to a bundle with
+// a route that has since been removed.
+func added(kept, path string, port int) string {
+	return fmt.Sprintf("server:\n  reverse_proxy:\n"+
+		"    - {path: %s, host: 127.0.0.1, port: %[3]d}\n    - {path: %[2]s, host: 127.0.0.1, port: %[3]d}\n",
+		kept, path, port)
+}
+
 func TestCorruptBundleIsSkipped(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newBackend(t, "b")
 	c.mustApply(route("/old", b.port))
-	c.mustApply(route("/new", b.port))
+	c.mustApply(added("/old", "/new", b.port))
 	n := c.node("n1")
 	client := newClient(t, nil, false)
 	n.stop(t)
@@ -113,7 +121,7 @@ func TestRevisionThatCrashesANodeTwiceIsRejected(t *testing.T) {
 		c.ready(n)
 	}
 	c.mustApply(route("/good", b.port))
-	bad := route("/bad", b.port)
+	bad := added("/good", "/bad", b.port)
 	c.mustApply(bad)
 	n.kill()
 	c.start(n)
@@ -135,7 +143,7 @@ func TestRevisionThatCrashesANodeTwiceIsRejected(t *testing.T) {
 	c.apply(bad).expect(t, 1, "n1", reason)
 
 	// The node accepts another revision.
-	c.mustApply(route("/better", b.port))
+	c.mustApply(added("/good", "/better", b.port))
 	if got := c.converged().row("n1"); got.Revision != 3 || got.Note != "" {
 		t.Errorf("after another apply: %+v", got)
 	}
