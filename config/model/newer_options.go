@@ -108,7 +108,8 @@ func describeValues(enum protoreflect.EnumDescriptor, key string, found map[stri
 
 // listenerKey returns the server or ssl key of a Listener field.
 func listenerKey(f protoreflect.FieldDescriptor) string {
-	if slices.Contains([]protoreflect.Name{"min_version", "hsts", "client_auth", "client_auth_rules", "acme"}, f.Name()) {
+	switch f.Name() {
+	case "min_version", "hsts", "client_auth", "client_auth_rules", "acme", "local_ca", "prefer_acme":
 		return keysBelow("ssl")(f)
 	}
 	return keysBelow("server")(f)

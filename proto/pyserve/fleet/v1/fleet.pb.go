@@ -1635,7 +1635,7 @@ func (x *IssuedVersion) GetNumber() uint64 {
 	return 0
 }
 
-// IssuedCertificate is a certificate obtained from an ACME CA.
+// IssuedCertificate is a certificate obtained from an ACME CA or the local CA.
 type IssuedCertificate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The certificate's DNS names.
@@ -1644,6 +1644,8 @@ type IssuedCertificate struct {
 	ChainPem []byte `protobuf:"bytes,2,opt,name=chain_pem,json=chainPem,proto3" json:"chain_pem,omitempty"`
 	// PEM, PKCS #8.
 	KeyPem []byte `protobuf:"bytes,3,opt,name=key_pem,json=keyPem,proto3" json:"key_pem,omitempty"`
+	// The local CA issued it. Only listeners with local_ca serve it.
+	Local bool `protobuf:"varint,4,opt,name=local,proto3" json:"local,omitempty"`
 	// The issuing CA's directory URL. Only control nodes use this and the following fields.
 	Directory string `protobuf:"bytes,190,opt,name=directory,proto3" json:"directory,omitempty"`
 	// ssl.acme.directory and ssl.acme.profile at the time of the order. Empty if written by 0.2.0.
@@ -1702,6 +1704,13 @@ func (x *IssuedCertificate) GetKeyPem() []byte {
 		return x.KeyPem
 	}
 	return nil
+}
+
+func (x *IssuedCertificate) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
 }
 
 func (x *IssuedCertificate) GetDirectory() string {
@@ -6026,11 +6035,12 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"=\n" +
 	"\rIssuedVersion\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\"\xe2\x01\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\"\xf8\x01\n" +
 	"\x11IssuedCertificate\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1b\n" +
 	"\tchain_pem\x18\x02 \x01(\fR\bchainPem\x12\x17\n" +
-	"\akey_pem\x18\x03 \x01(\fR\x06keyPem\x12\x1d\n" +
+	"\akey_pem\x18\x03 \x01(\fR\x06keyPem\x12\x14\n" +
+	"\x05local\x18\x04 \x01(\bR\x05local\x12\x1d\n" +
 	"\tdirectory\x18\xbe\x01 \x01(\tR\tdirectory\x122\n" +
 	"\x14configured_directory\x18\xbf\x01 \x01(\tR\x13configuredDirectory\x12.\n" +
 	"\x12configured_profile\x18\xc0\x01 \x01(\tR\x11configuredProfile\"\x8e\x01\n" +

@@ -2394,6 +2394,95 @@ func (x *RotateSessionKeyResponse) GetDelivery() *Delivery {
 	return nil
 }
 
+type RotateLocalCaRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateLocalCaRequest) Reset() {
+	*x = RotateLocalCaRequest{}
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateLocalCaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateLocalCaRequest) ProtoMessage() {}
+
+func (x *RotateLocalCaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateLocalCaRequest.ProtoReflect.Descriptor instead.
+func (*RotateLocalCaRequest) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{39}
+}
+
+type RotateLocalCaResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new CA's certificate, PEM.
+	Certificate   []byte    `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Delivery      *Delivery `protobuf:"bytes,2,opt,name=delivery,proto3" json:"delivery,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateLocalCaResponse) Reset() {
+	*x = RotateLocalCaResponse{}
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateLocalCaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateLocalCaResponse) ProtoMessage() {}
+
+func (x *RotateLocalCaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateLocalCaResponse.ProtoReflect.Descriptor instead.
+func (*RotateLocalCaResponse) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *RotateLocalCaResponse) GetCertificate() []byte {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *RotateLocalCaResponse) GetDelivery() *Delivery {
+	if x != nil {
+		return x.Delivery
+	}
+	return nil
+}
+
 type RotateGossipKeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2402,7 +2491,7 @@ type RotateGossipKeyRequest struct {
 
 func (x *RotateGossipKeyRequest) Reset() {
 	*x = RotateGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2414,7 +2503,7 @@ func (x *RotateGossipKeyRequest) String() string {
 func (*RotateGossipKeyRequest) ProtoMessage() {}
 
 func (x *RotateGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2427,7 +2516,7 @@ func (x *RotateGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{41}
 }
 
 type RotateGossipKeyResponse struct {
@@ -2441,7 +2530,7 @@ type RotateGossipKeyResponse struct {
 
 func (x *RotateGossipKeyResponse) Reset() {
 	*x = RotateGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2453,7 +2542,7 @@ func (x *RotateGossipKeyResponse) String() string {
 func (*RotateGossipKeyResponse) ProtoMessage() {}
 
 func (x *RotateGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2466,7 +2555,7 @@ func (x *RotateGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RotateGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2491,7 +2580,7 @@ type CancelGossipKeyRequest struct {
 
 func (x *CancelGossipKeyRequest) Reset() {
 	*x = CancelGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2592,7 @@ func (x *CancelGossipKeyRequest) String() string {
 func (*CancelGossipKeyRequest) ProtoMessage() {}
 
 func (x *CancelGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2605,7 @@ func (x *CancelGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{43}
 }
 
 type CancelGossipKeyResponse struct {
@@ -2528,7 +2617,7 @@ type CancelGossipKeyResponse struct {
 
 func (x *CancelGossipKeyResponse) Reset() {
 	*x = CancelGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2540,7 +2629,7 @@ func (x *CancelGossipKeyResponse) String() string {
 func (*CancelGossipKeyResponse) ProtoMessage() {}
 
 func (x *CancelGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2553,7 +2642,7 @@ func (x *CancelGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CancelGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2571,7 +2660,7 @@ type GetGossipKeyRequest struct {
 
 func (x *GetGossipKeyRequest) Reset() {
 	*x = GetGossipKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2583,7 +2672,7 @@ func (x *GetGossipKeyRequest) String() string {
 func (*GetGossipKeyRequest) ProtoMessage() {}
 
 func (x *GetGossipKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2596,7 +2685,7 @@ func (x *GetGossipKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGossipKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetGossipKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{45}
 }
 
 type GetGossipKeyResponse struct {
@@ -2608,7 +2697,7 @@ type GetGossipKeyResponse struct {
 
 func (x *GetGossipKeyResponse) Reset() {
 	*x = GetGossipKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2709,7 @@ func (x *GetGossipKeyResponse) String() string {
 func (*GetGossipKeyResponse) ProtoMessage() {}
 
 func (x *GetGossipKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2722,7 @@ func (x *GetGossipKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGossipKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetGossipKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetGossipKeyResponse) GetKey() *GossipKeySummary {
@@ -2667,7 +2756,7 @@ type GossipKeySummary struct {
 
 func (x *GossipKeySummary) Reset() {
 	*x = GossipKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2768,7 @@ func (x *GossipKeySummary) String() string {
 func (*GossipKeySummary) ProtoMessage() {}
 
 func (x *GossipKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +2781,7 @@ func (x *GossipKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipKeySummary.ProtoReflect.Descriptor instead.
 func (*GossipKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GossipKeySummary) GetKey() string {
@@ -2759,7 +2848,7 @@ type RotateReleaseKeyRequest struct {
 
 func (x *RotateReleaseKeyRequest) Reset() {
 	*x = RotateReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2771,7 +2860,7 @@ func (x *RotateReleaseKeyRequest) String() string {
 func (*RotateReleaseKeyRequest) ProtoMessage() {}
 
 func (x *RotateReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2784,7 +2873,7 @@ func (x *RotateReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{48}
 }
 
 type RotateReleaseKeyResponse struct {
@@ -2798,7 +2887,7 @@ type RotateReleaseKeyResponse struct {
 
 func (x *RotateReleaseKeyResponse) Reset() {
 	*x = RotateReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +2899,7 @@ func (x *RotateReleaseKeyResponse) String() string {
 func (*RotateReleaseKeyResponse) ProtoMessage() {}
 
 func (x *RotateReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +2912,7 @@ func (x *RotateReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RotateReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2848,7 +2937,7 @@ type CancelReleaseKeyRequest struct {
 
 func (x *CancelReleaseKeyRequest) Reset() {
 	*x = CancelReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +2949,7 @@ func (x *CancelReleaseKeyRequest) String() string {
 func (*CancelReleaseKeyRequest) ProtoMessage() {}
 
 func (x *CancelReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +2962,7 @@ func (x *CancelReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{50}
 }
 
 type CancelReleaseKeyResponse struct {
@@ -2885,7 +2974,7 @@ type CancelReleaseKeyResponse struct {
 
 func (x *CancelReleaseKeyResponse) Reset() {
 	*x = CancelReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2897,7 +2986,7 @@ func (x *CancelReleaseKeyResponse) String() string {
 func (*CancelReleaseKeyResponse) ProtoMessage() {}
 
 func (x *CancelReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2910,7 +2999,7 @@ func (x *CancelReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CancelReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -2928,7 +3017,7 @@ type GetReleaseKeyRequest struct {
 
 func (x *GetReleaseKeyRequest) Reset() {
 	*x = GetReleaseKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2940,7 +3029,7 @@ func (x *GetReleaseKeyRequest) String() string {
 func (*GetReleaseKeyRequest) ProtoMessage() {}
 
 func (x *GetReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2953,7 +3042,7 @@ func (x *GetReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{52}
 }
 
 type GetReleaseKeyResponse struct {
@@ -2965,7 +3054,7 @@ type GetReleaseKeyResponse struct {
 
 func (x *GetReleaseKeyResponse) Reset() {
 	*x = GetReleaseKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +3066,7 @@ func (x *GetReleaseKeyResponse) String() string {
 func (*GetReleaseKeyResponse) ProtoMessage() {}
 
 func (x *GetReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +3079,7 @@ func (x *GetReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetReleaseKeyResponse) GetKey() *ReleaseKeySummary {
@@ -3025,7 +3114,7 @@ type ReleaseKeySummary struct {
 
 func (x *ReleaseKeySummary) Reset() {
 	*x = ReleaseKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3126,7 @@ func (x *ReleaseKeySummary) String() string {
 func (*ReleaseKeySummary) ProtoMessage() {}
 
 func (x *ReleaseKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3139,7 @@ func (x *ReleaseKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeySummary.ProtoReflect.Descriptor instead.
 func (*ReleaseKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReleaseKeySummary) GetKey() string {
@@ -3117,7 +3206,7 @@ type RotateSealKeyRequest struct {
 
 func (x *RotateSealKeyRequest) Reset() {
 	*x = RotateSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3218,7 @@ func (x *RotateSealKeyRequest) String() string {
 func (*RotateSealKeyRequest) ProtoMessage() {}
 
 func (x *RotateSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3231,7 @@ func (x *RotateSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{55}
 }
 
 type RotateSealKeyResponse struct {
@@ -3156,7 +3245,7 @@ type RotateSealKeyResponse struct {
 
 func (x *RotateSealKeyResponse) Reset() {
 	*x = RotateSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3168,7 +3257,7 @@ func (x *RotateSealKeyResponse) String() string {
 func (*RotateSealKeyResponse) ProtoMessage() {}
 
 func (x *RotateSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3181,7 +3270,7 @@ func (x *RotateSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RotateSealKeyResponse) GetKey() *SealKeySummary {
@@ -3206,7 +3295,7 @@ type CancelSealKeyRequest struct {
 
 func (x *CancelSealKeyRequest) Reset() {
 	*x = CancelSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3307,7 @@ func (x *CancelSealKeyRequest) String() string {
 func (*CancelSealKeyRequest) ProtoMessage() {}
 
 func (x *CancelSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3320,7 @@ func (x *CancelSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*CancelSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{57}
 }
 
 type CancelSealKeyResponse struct {
@@ -3243,7 +3332,7 @@ type CancelSealKeyResponse struct {
 
 func (x *CancelSealKeyResponse) Reset() {
 	*x = CancelSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3344,7 @@ func (x *CancelSealKeyResponse) String() string {
 func (*CancelSealKeyResponse) ProtoMessage() {}
 
 func (x *CancelSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3357,7 @@ func (x *CancelSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*CancelSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CancelSealKeyResponse) GetKey() *SealKeySummary {
@@ -3286,7 +3375,7 @@ type GetSealKeyRequest struct {
 
 func (x *GetSealKeyRequest) Reset() {
 	*x = GetSealKeyRequest{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3298,7 +3387,7 @@ func (x *GetSealKeyRequest) String() string {
 func (*GetSealKeyRequest) ProtoMessage() {}
 
 func (x *GetSealKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3311,7 +3400,7 @@ func (x *GetSealKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSealKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetSealKeyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{59}
 }
 
 type GetSealKeyResponse struct {
@@ -3323,7 +3412,7 @@ type GetSealKeyResponse struct {
 
 func (x *GetSealKeyResponse) Reset() {
 	*x = GetSealKeyResponse{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3335,7 +3424,7 @@ func (x *GetSealKeyResponse) String() string {
 func (*GetSealKeyResponse) ProtoMessage() {}
 
 func (x *GetSealKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3348,7 +3437,7 @@ func (x *GetSealKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSealKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetSealKeyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetSealKeyResponse) GetKey() *SealKeySummary {
@@ -3380,7 +3469,7 @@ type SealKeySummary struct {
 
 func (x *SealKeySummary) Reset() {
 	*x = SealKeySummary{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3392,7 +3481,7 @@ func (x *SealKeySummary) String() string {
 func (*SealKeySummary) ProtoMessage() {}
 
 func (x *SealKeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3405,7 +3494,7 @@ func (x *SealKeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealKeySummary.ProtoReflect.Descriptor instead.
 func (*SealKeySummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SealKeySummary) GetKey() string {
@@ -3460,7 +3549,7 @@ type MissingRole struct {
 
 func (x *MissingRole) Reset() {
 	*x = MissingRole{}
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3561,7 @@ func (x *MissingRole) String() string {
 func (*MissingRole) ProtoMessage() {}
 
 func (x *MissingRole) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_access_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_access_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3574,7 @@ func (x *MissingRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingRole.ProtoReflect.Descriptor instead.
 func (*MissingRole) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_operator_v1_access_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MissingRole) GetRole() string {
@@ -3647,7 +3736,11 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"away_nodes\x18\x05 \x03(\tR\tawayNodes\"\x19\n" +
 	"\x17RotateSessionKeyRequest\"U\n" +
 	"\x18RotateSessionKeyResponse\x129\n" +
-	"\bdelivery\x18\x01 \x01(\v2\x1d.pyserve.operator.v1.DeliveryR\bdelivery\"\x18\n" +
+	"\bdelivery\x18\x01 \x01(\v2\x1d.pyserve.operator.v1.DeliveryR\bdelivery\"\x16\n" +
+	"\x14RotateLocalCaRequest\"t\n" +
+	"\x15RotateLocalCaResponse\x12 \n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x129\n" +
+	"\bdelivery\x18\x02 \x01(\v2\x1d.pyserve.operator.v1.DeliveryR\bdelivery\"\x18\n" +
 	"\x16RotateGossipKeyRequest\"l\n" +
 	"\x17RotateGossipKeyResponse\x127\n" +
 	"\x03key\x18\x01 \x01(\v2%.pyserve.operator.v1.GossipKeySummaryR\x03key\x12\x18\n" +
@@ -3710,7 +3803,7 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\tTokenKind\x12\x1a\n" +
 	"\x16TOKEN_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fTOKEN_KIND_JOIN\x10\x01\x12\x16\n" +
-	"\x12TOKEN_KIND_CONTROL\x10\x022\x8e\x13\n" +
+	"\x12TOKEN_KIND_CONTROL\x10\x022\xf6\x13\n" +
 	"\x06Access\x12`\n" +
 	"\vCreateToken\x12'.pyserve.operator.v1.CreateTokenRequest\x1a(.pyserve.operator.v1.CreateTokenResponse\x12]\n" +
 	"\n" +
@@ -3733,7 +3826,8 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x10RotateReleaseKey\x12,.pyserve.operator.v1.RotateReleaseKeyRequest\x1a-.pyserve.operator.v1.RotateReleaseKeyResponse\x12o\n" +
 	"\x10CancelReleaseKey\x12,.pyserve.operator.v1.CancelReleaseKeyRequest\x1a-.pyserve.operator.v1.CancelReleaseKeyResponse\x12f\n" +
 	"\rGetReleaseKey\x12).pyserve.operator.v1.GetReleaseKeyRequest\x1a*.pyserve.operator.v1.GetReleaseKeyResponse\x12o\n" +
-	"\x10RotateSessionKey\x12,.pyserve.operator.v1.RotateSessionKeyRequest\x1a-.pyserve.operator.v1.RotateSessionKeyResponse\x12c\n" +
+	"\x10RotateSessionKey\x12,.pyserve.operator.v1.RotateSessionKeyRequest\x1a-.pyserve.operator.v1.RotateSessionKeyResponse\x12f\n" +
+	"\rRotateLocalCa\x12).pyserve.operator.v1.RotateLocalCaRequest\x1a*.pyserve.operator.v1.RotateLocalCaResponse\x12c\n" +
 	"\fGetAuthority\x12(.pyserve.operator.v1.GetAuthorityRequest\x1a).pyserve.operator.v1.GetAuthorityResponse\x12\\\n" +
 	"\tListAudit\x12%.pyserve.operator.v1.ListAuditRequest\x1a&.pyserve.operator.v1.ListAuditResponse0\x01\x12S\n" +
 	"\x06Backup\x12\".pyserve.operator.v1.BackupRequest\x1a#.pyserve.operator.v1.BackupResponse0\x01\x12X\n" +
@@ -3753,7 +3847,7 @@ func file_pyserve_operator_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_pyserve_operator_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_pyserve_operator_v1_access_proto_goTypes = []any{
 	(TokenKind)(0),                   // 0: pyserve.operator.v1.TokenKind
 	(*TakeOverRequest)(nil),          // 1: pyserve.operator.v1.TakeOverRequest
@@ -3795,125 +3889,130 @@ var file_pyserve_operator_v1_access_proto_goTypes = []any{
 	(*AuthoritySummary)(nil),         // 37: pyserve.operator.v1.AuthoritySummary
 	(*RotateSessionKeyRequest)(nil),  // 38: pyserve.operator.v1.RotateSessionKeyRequest
 	(*RotateSessionKeyResponse)(nil), // 39: pyserve.operator.v1.RotateSessionKeyResponse
-	(*RotateGossipKeyRequest)(nil),   // 40: pyserve.operator.v1.RotateGossipKeyRequest
-	(*RotateGossipKeyResponse)(nil),  // 41: pyserve.operator.v1.RotateGossipKeyResponse
-	(*CancelGossipKeyRequest)(nil),   // 42: pyserve.operator.v1.CancelGossipKeyRequest
-	(*CancelGossipKeyResponse)(nil),  // 43: pyserve.operator.v1.CancelGossipKeyResponse
-	(*GetGossipKeyRequest)(nil),      // 44: pyserve.operator.v1.GetGossipKeyRequest
-	(*GetGossipKeyResponse)(nil),     // 45: pyserve.operator.v1.GetGossipKeyResponse
-	(*GossipKeySummary)(nil),         // 46: pyserve.operator.v1.GossipKeySummary
-	(*RotateReleaseKeyRequest)(nil),  // 47: pyserve.operator.v1.RotateReleaseKeyRequest
-	(*RotateReleaseKeyResponse)(nil), // 48: pyserve.operator.v1.RotateReleaseKeyResponse
-	(*CancelReleaseKeyRequest)(nil),  // 49: pyserve.operator.v1.CancelReleaseKeyRequest
-	(*CancelReleaseKeyResponse)(nil), // 50: pyserve.operator.v1.CancelReleaseKeyResponse
-	(*GetReleaseKeyRequest)(nil),     // 51: pyserve.operator.v1.GetReleaseKeyRequest
-	(*GetReleaseKeyResponse)(nil),    // 52: pyserve.operator.v1.GetReleaseKeyResponse
-	(*ReleaseKeySummary)(nil),        // 53: pyserve.operator.v1.ReleaseKeySummary
-	(*RotateSealKeyRequest)(nil),     // 54: pyserve.operator.v1.RotateSealKeyRequest
-	(*RotateSealKeyResponse)(nil),    // 55: pyserve.operator.v1.RotateSealKeyResponse
-	(*CancelSealKeyRequest)(nil),     // 56: pyserve.operator.v1.CancelSealKeyRequest
-	(*CancelSealKeyResponse)(nil),    // 57: pyserve.operator.v1.CancelSealKeyResponse
-	(*GetSealKeyRequest)(nil),        // 58: pyserve.operator.v1.GetSealKeyRequest
-	(*GetSealKeyResponse)(nil),       // 59: pyserve.operator.v1.GetSealKeyResponse
-	(*SealKeySummary)(nil),           // 60: pyserve.operator.v1.SealKeySummary
-	(*MissingRole)(nil),              // 61: pyserve.operator.v1.MissingRole
-	(*timestamppb.Timestamp)(nil),    // 62: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),      // 63: google.protobuf.Duration
-	(*Delivery)(nil),                 // 64: pyserve.operator.v1.Delivery
+	(*RotateLocalCaRequest)(nil),     // 40: pyserve.operator.v1.RotateLocalCaRequest
+	(*RotateLocalCaResponse)(nil),    // 41: pyserve.operator.v1.RotateLocalCaResponse
+	(*RotateGossipKeyRequest)(nil),   // 42: pyserve.operator.v1.RotateGossipKeyRequest
+	(*RotateGossipKeyResponse)(nil),  // 43: pyserve.operator.v1.RotateGossipKeyResponse
+	(*CancelGossipKeyRequest)(nil),   // 44: pyserve.operator.v1.CancelGossipKeyRequest
+	(*CancelGossipKeyResponse)(nil),  // 45: pyserve.operator.v1.CancelGossipKeyResponse
+	(*GetGossipKeyRequest)(nil),      // 46: pyserve.operator.v1.GetGossipKeyRequest
+	(*GetGossipKeyResponse)(nil),     // 47: pyserve.operator.v1.GetGossipKeyResponse
+	(*GossipKeySummary)(nil),         // 48: pyserve.operator.v1.GossipKeySummary
+	(*RotateReleaseKeyRequest)(nil),  // 49: pyserve.operator.v1.RotateReleaseKeyRequest
+	(*RotateReleaseKeyResponse)(nil), // 50: pyserve.operator.v1.RotateReleaseKeyResponse
+	(*CancelReleaseKeyRequest)(nil),  // 51: pyserve.operator.v1.CancelReleaseKeyRequest
+	(*CancelReleaseKeyResponse)(nil), // 52: pyserve.operator.v1.CancelReleaseKeyResponse
+	(*GetReleaseKeyRequest)(nil),     // 53: pyserve.operator.v1.GetReleaseKeyRequest
+	(*GetReleaseKeyResponse)(nil),    // 54: pyserve.operator.v1.GetReleaseKeyResponse
+	(*ReleaseKeySummary)(nil),        // 55: pyserve.operator.v1.ReleaseKeySummary
+	(*RotateSealKeyRequest)(nil),     // 56: pyserve.operator.v1.RotateSealKeyRequest
+	(*RotateSealKeyResponse)(nil),    // 57: pyserve.operator.v1.RotateSealKeyResponse
+	(*CancelSealKeyRequest)(nil),     // 58: pyserve.operator.v1.CancelSealKeyRequest
+	(*CancelSealKeyResponse)(nil),    // 59: pyserve.operator.v1.CancelSealKeyResponse
+	(*GetSealKeyRequest)(nil),        // 60: pyserve.operator.v1.GetSealKeyRequest
+	(*GetSealKeyResponse)(nil),       // 61: pyserve.operator.v1.GetSealKeyResponse
+	(*SealKeySummary)(nil),           // 62: pyserve.operator.v1.SealKeySummary
+	(*MissingRole)(nil),              // 63: pyserve.operator.v1.MissingRole
+	(*timestamppb.Timestamp)(nil),    // 64: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),      // 65: google.protobuf.Duration
+	(*Delivery)(nil),                 // 66: pyserve.operator.v1.Delivery
 }
 var file_pyserve_operator_v1_access_proto_depIdxs = []int32{
 	6,  // 0: pyserve.operator.v1.RestoreRequest.part:type_name -> pyserve.operator.v1.RestorePart
 	7,  // 1: pyserve.operator.v1.RestoreRequest.confirmation:type_name -> pyserve.operator.v1.RestoreConfirmation
 	9,  // 2: pyserve.operator.v1.RestoreResponse.plan:type_name -> pyserve.operator.v1.RestorePlan
 	11, // 3: pyserve.operator.v1.RestoreResponse.result:type_name -> pyserve.operator.v1.RestoreResult
-	62, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
+	64, // 4: pyserve.operator.v1.RestorePlan.created:type_name -> google.protobuf.Timestamp
 	10, // 5: pyserve.operator.v1.RestorePlan.merge:type_name -> pyserve.operator.v1.RestoreMerge
 	0,  // 6: pyserve.operator.v1.CreateTokenRequest.kind:type_name -> pyserve.operator.v1.TokenKind
-	63, // 7: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	65, // 7: pyserve.operator.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
 	16, // 8: pyserve.operator.v1.CreateTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
 	16, // 9: pyserve.operator.v1.ListTokensResponse.tokens:type_name -> pyserve.operator.v1.TokenSummary
 	0,  // 10: pyserve.operator.v1.TokenSummary.kind:type_name -> pyserve.operator.v1.TokenKind
-	62, // 11: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
-	62, // 12: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
+	64, // 11: pyserve.operator.v1.TokenSummary.created:type_name -> google.protobuf.Timestamp
+	64, // 12: pyserve.operator.v1.TokenSummary.expires:type_name -> google.protobuf.Timestamp
 	16, // 13: pyserve.operator.v1.RevokeTokenResponse.summary:type_name -> pyserve.operator.v1.TokenSummary
-	63, // 14: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
-	62, // 15: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
+	65, // 14: pyserve.operator.v1.CreateContextRequest.ttl:type_name -> google.protobuf.Duration
+	64, // 15: pyserve.operator.v1.CreateContextResponse.expires:type_name -> google.protobuf.Timestamp
 	25, // 16: pyserve.operator.v1.ListContextsResponse.contexts:type_name -> pyserve.operator.v1.ContextSummary
-	62, // 17: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
-	62, // 18: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
+	64, // 17: pyserve.operator.v1.ContextSummary.issued:type_name -> google.protobuf.Timestamp
+	64, // 18: pyserve.operator.v1.ContextSummary.expires:type_name -> google.protobuf.Timestamp
 	25, // 19: pyserve.operator.v1.RevokeContextResponse.revoked:type_name -> pyserve.operator.v1.ContextSummary
 	30, // 20: pyserve.operator.v1.ListAuditResponse.entries:type_name -> pyserve.operator.v1.AuditEntry
-	62, // 21: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	64, // 21: pyserve.operator.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
 	37, // 22: pyserve.operator.v1.RotateAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
 	37, // 23: pyserve.operator.v1.FinishRotationResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
 	37, // 24: pyserve.operator.v1.GetAuthorityResponse.authority:type_name -> pyserve.operator.v1.AuthoritySummary
-	62, // 25: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
-	64, // 26: pyserve.operator.v1.RotateSessionKeyResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	46, // 27: pyserve.operator.v1.RotateGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	46, // 28: pyserve.operator.v1.CancelGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	46, // 29: pyserve.operator.v1.GetGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
-	62, // 30: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
-	53, // 31: pyserve.operator.v1.RotateReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	53, // 32: pyserve.operator.v1.CancelReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	53, // 33: pyserve.operator.v1.GetReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
-	62, // 34: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
-	60, // 35: pyserve.operator.v1.RotateSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	60, // 36: pyserve.operator.v1.CancelSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	60, // 37: pyserve.operator.v1.GetSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
-	62, // 38: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
-	12, // 39: pyserve.operator.v1.Access.CreateToken:input_type -> pyserve.operator.v1.CreateTokenRequest
-	14, // 40: pyserve.operator.v1.Access.ListTokens:input_type -> pyserve.operator.v1.ListTokensRequest
-	17, // 41: pyserve.operator.v1.Access.RevokeToken:input_type -> pyserve.operator.v1.RevokeTokenRequest
-	19, // 42: pyserve.operator.v1.Access.RevokeNode:input_type -> pyserve.operator.v1.RevokeNodeRequest
-	21, // 43: pyserve.operator.v1.Access.CreateContext:input_type -> pyserve.operator.v1.CreateContextRequest
-	23, // 44: pyserve.operator.v1.Access.ListContexts:input_type -> pyserve.operator.v1.ListContextsRequest
-	26, // 45: pyserve.operator.v1.Access.RevokeContext:input_type -> pyserve.operator.v1.RevokeContextRequest
-	31, // 46: pyserve.operator.v1.Access.RotateAuthority:input_type -> pyserve.operator.v1.RotateAuthorityRequest
-	33, // 47: pyserve.operator.v1.Access.FinishRotation:input_type -> pyserve.operator.v1.FinishRotationRequest
-	40, // 48: pyserve.operator.v1.Access.RotateGossipKey:input_type -> pyserve.operator.v1.RotateGossipKeyRequest
-	42, // 49: pyserve.operator.v1.Access.CancelGossipKey:input_type -> pyserve.operator.v1.CancelGossipKeyRequest
-	44, // 50: pyserve.operator.v1.Access.GetGossipKey:input_type -> pyserve.operator.v1.GetGossipKeyRequest
-	54, // 51: pyserve.operator.v1.Access.RotateSealKey:input_type -> pyserve.operator.v1.RotateSealKeyRequest
-	56, // 52: pyserve.operator.v1.Access.CancelSealKey:input_type -> pyserve.operator.v1.CancelSealKeyRequest
-	58, // 53: pyserve.operator.v1.Access.GetSealKey:input_type -> pyserve.operator.v1.GetSealKeyRequest
-	47, // 54: pyserve.operator.v1.Access.RotateReleaseKey:input_type -> pyserve.operator.v1.RotateReleaseKeyRequest
-	49, // 55: pyserve.operator.v1.Access.CancelReleaseKey:input_type -> pyserve.operator.v1.CancelReleaseKeyRequest
-	51, // 56: pyserve.operator.v1.Access.GetReleaseKey:input_type -> pyserve.operator.v1.GetReleaseKeyRequest
-	38, // 57: pyserve.operator.v1.Access.RotateSessionKey:input_type -> pyserve.operator.v1.RotateSessionKeyRequest
-	35, // 58: pyserve.operator.v1.Access.GetAuthority:input_type -> pyserve.operator.v1.GetAuthorityRequest
-	28, // 59: pyserve.operator.v1.Access.ListAudit:input_type -> pyserve.operator.v1.ListAuditRequest
-	3,  // 60: pyserve.operator.v1.Access.Backup:input_type -> pyserve.operator.v1.BackupRequest
-	5,  // 61: pyserve.operator.v1.Access.Restore:input_type -> pyserve.operator.v1.RestoreRequest
-	1,  // 62: pyserve.operator.v1.Access.TakeOver:input_type -> pyserve.operator.v1.TakeOverRequest
-	13, // 63: pyserve.operator.v1.Access.CreateToken:output_type -> pyserve.operator.v1.CreateTokenResponse
-	15, // 64: pyserve.operator.v1.Access.ListTokens:output_type -> pyserve.operator.v1.ListTokensResponse
-	18, // 65: pyserve.operator.v1.Access.RevokeToken:output_type -> pyserve.operator.v1.RevokeTokenResponse
-	20, // 66: pyserve.operator.v1.Access.RevokeNode:output_type -> pyserve.operator.v1.RevokeNodeResponse
-	22, // 67: pyserve.operator.v1.Access.CreateContext:output_type -> pyserve.operator.v1.CreateContextResponse
-	24, // 68: pyserve.operator.v1.Access.ListContexts:output_type -> pyserve.operator.v1.ListContextsResponse
-	27, // 69: pyserve.operator.v1.Access.RevokeContext:output_type -> pyserve.operator.v1.RevokeContextResponse
-	32, // 70: pyserve.operator.v1.Access.RotateAuthority:output_type -> pyserve.operator.v1.RotateAuthorityResponse
-	34, // 71: pyserve.operator.v1.Access.FinishRotation:output_type -> pyserve.operator.v1.FinishRotationResponse
-	41, // 72: pyserve.operator.v1.Access.RotateGossipKey:output_type -> pyserve.operator.v1.RotateGossipKeyResponse
-	43, // 73: pyserve.operator.v1.Access.CancelGossipKey:output_type -> pyserve.operator.v1.CancelGossipKeyResponse
-	45, // 74: pyserve.operator.v1.Access.GetGossipKey:output_type -> pyserve.operator.v1.GetGossipKeyResponse
-	55, // 75: pyserve.operator.v1.Access.RotateSealKey:output_type -> pyserve.operator.v1.RotateSealKeyResponse
-	57, // 76: pyserve.operator.v1.Access.CancelSealKey:output_type -> pyserve.operator.v1.CancelSealKeyResponse
-	59, // 77: pyserve.operator.v1.Access.GetSealKey:output_type -> pyserve.operator.v1.GetSealKeyResponse
-	48, // 78: pyserve.operator.v1.Access.RotateReleaseKey:output_type -> pyserve.operator.v1.RotateReleaseKeyResponse
-	50, // 79: pyserve.operator.v1.Access.CancelReleaseKey:output_type -> pyserve.operator.v1.CancelReleaseKeyResponse
-	52, // 80: pyserve.operator.v1.Access.GetReleaseKey:output_type -> pyserve.operator.v1.GetReleaseKeyResponse
-	39, // 81: pyserve.operator.v1.Access.RotateSessionKey:output_type -> pyserve.operator.v1.RotateSessionKeyResponse
-	36, // 82: pyserve.operator.v1.Access.GetAuthority:output_type -> pyserve.operator.v1.GetAuthorityResponse
-	29, // 83: pyserve.operator.v1.Access.ListAudit:output_type -> pyserve.operator.v1.ListAuditResponse
-	4,  // 84: pyserve.operator.v1.Access.Backup:output_type -> pyserve.operator.v1.BackupResponse
-	8,  // 85: pyserve.operator.v1.Access.Restore:output_type -> pyserve.operator.v1.RestoreResponse
-	2,  // 86: pyserve.operator.v1.Access.TakeOver:output_type -> pyserve.operator.v1.TakeOverResponse
-	63, // [63:87] is the sub-list for method output_type
-	39, // [39:63] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	64, // 25: pyserve.operator.v1.AuthoritySummary.expires:type_name -> google.protobuf.Timestamp
+	66, // 26: pyserve.operator.v1.RotateSessionKeyResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	66, // 27: pyserve.operator.v1.RotateLocalCaResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	48, // 28: pyserve.operator.v1.RotateGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	48, // 29: pyserve.operator.v1.CancelGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	48, // 30: pyserve.operator.v1.GetGossipKeyResponse.key:type_name -> pyserve.operator.v1.GossipKeySummary
+	64, // 31: pyserve.operator.v1.GossipKeySummary.since:type_name -> google.protobuf.Timestamp
+	55, // 32: pyserve.operator.v1.RotateReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	55, // 33: pyserve.operator.v1.CancelReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	55, // 34: pyserve.operator.v1.GetReleaseKeyResponse.key:type_name -> pyserve.operator.v1.ReleaseKeySummary
+	64, // 35: pyserve.operator.v1.ReleaseKeySummary.since:type_name -> google.protobuf.Timestamp
+	62, // 36: pyserve.operator.v1.RotateSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	62, // 37: pyserve.operator.v1.CancelSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	62, // 38: pyserve.operator.v1.GetSealKeyResponse.key:type_name -> pyserve.operator.v1.SealKeySummary
+	64, // 39: pyserve.operator.v1.SealKeySummary.since:type_name -> google.protobuf.Timestamp
+	12, // 40: pyserve.operator.v1.Access.CreateToken:input_type -> pyserve.operator.v1.CreateTokenRequest
+	14, // 41: pyserve.operator.v1.Access.ListTokens:input_type -> pyserve.operator.v1.ListTokensRequest
+	17, // 42: pyserve.operator.v1.Access.RevokeToken:input_type -> pyserve.operator.v1.RevokeTokenRequest
+	19, // 43: pyserve.operator.v1.Access.RevokeNode:input_type -> pyserve.operator.v1.RevokeNodeRequest
+	21, // 44: pyserve.operator.v1.Access.CreateContext:input_type -> pyserve.operator.v1.CreateContextRequest
+	23, // 45: pyserve.operator.v1.Access.ListContexts:input_type -> pyserve.operator.v1.ListContextsRequest
+	26, // 46: pyserve.operator.v1.Access.RevokeContext:input_type -> pyserve.operator.v1.RevokeContextRequest
+	31, // 47: pyserve.operator.v1.Access.RotateAuthority:input_type -> pyserve.operator.v1.RotateAuthorityRequest
+	33, // 48: pyserve.operator.v1.Access.FinishRotation:input_type -> pyserve.operator.v1.FinishRotationRequest
+	42, // 49: pyserve.operator.v1.Access.RotateGossipKey:input_type -> pyserve.operator.v1.RotateGossipKeyRequest
+	44, // 50: pyserve.operator.v1.Access.CancelGossipKey:input_type -> pyserve.operator.v1.CancelGossipKeyRequest
+	46, // 51: pyserve.operator.v1.Access.GetGossipKey:input_type -> pyserve.operator.v1.GetGossipKeyRequest
+	56, // 52: pyserve.operator.v1.Access.RotateSealKey:input_type -> pyserve.operator.v1.RotateSealKeyRequest
+	58, // 53: pyserve.operator.v1.Access.CancelSealKey:input_type -> pyserve.operator.v1.CancelSealKeyRequest
+	60, // 54: pyserve.operator.v1.Access.GetSealKey:input_type -> pyserve.operator.v1.GetSealKeyRequest
+	49, // 55: pyserve.operator.v1.Access.RotateReleaseKey:input_type -> pyserve.operator.v1.RotateReleaseKeyRequest
+	51, // 56: pyserve.operator.v1.Access.CancelReleaseKey:input_type -> pyserve.operator.v1.CancelReleaseKeyRequest
+	53, // 57: pyserve.operator.v1.Access.GetReleaseKey:input_type -> pyserve.operator.v1.GetReleaseKeyRequest
+	38, // 58: pyserve.operator.v1.Access.RotateSessionKey:input_type -> pyserve.operator.v1.RotateSessionKeyRequest
+	40, // 59: pyserve.operator.v1.Access.RotateLocalCa:input_type -> pyserve.operator.v1.RotateLocalCaRequest
+	35, // 60: pyserve.operator.v1.Access.GetAuthority:input_type -> pyserve.operator.v1.GetAuthorityRequest
+	28, // 61: pyserve.operator.v1.Access.ListAudit:input_type -> pyserve.operator.v1.ListAuditRequest
+	3,  // 62: pyserve.operator.v1.Access.Backup:input_type -> pyserve.operator.v1.BackupRequest
+	5,  // 63: pyserve.operator.v1.Access.Restore:input_type -> pyserve.operator.v1.RestoreRequest
+	1,  // 64: pyserve.operator.v1.Access.TakeOver:input_type -> pyserve.operator.v1.TakeOverRequest
+	13, // 65: pyserve.operator.v1.Access.CreateToken:output_type -> pyserve.operator.v1.CreateTokenResponse
+	15, // 66: pyserve.operator.v1.Access.ListTokens:output_type -> pyserve.operator.v1.ListTokensResponse
+	18, // 67: pyserve.operator.v1.Access.RevokeToken:output_type -> pyserve.operator.v1.RevokeTokenResponse
+	20, // 68: pyserve.operator.v1.Access.RevokeNode:output_type -> pyserve.operator.v1.RevokeNodeResponse
+	22, // 69: pyserve.operator.v1.Access.CreateContext:output_type -> pyserve.operator.v1.CreateContextResponse
+	24, // 70: pyserve.operator.v1.Access.ListContexts:output_type -> pyserve.operator.v1.ListContextsResponse
+	27, // 71: pyserve.operator.v1.Access.RevokeContext:output_type -> pyserve.operator.v1.RevokeContextResponse
+	32, // 72: pyserve.operator.v1.Access.RotateAuthority:output_type -> pyserve.operator.v1.RotateAuthorityResponse
+	34, // 73: pyserve.operator.v1.Access.FinishRotation:output_type -> pyserve.operator.v1.FinishRotationResponse
+	43, // 74: pyserve.operator.v1.Access.RotateGossipKey:output_type -> pyserve.operator.v1.RotateGossipKeyResponse
+	45, // 75: pyserve.operator.v1.Access.CancelGossipKey:output_type -> pyserve.operator.v1.CancelGossipKeyResponse
+	47, // 76: pyserve.operator.v1.Access.GetGossipKey:output_type -> pyserve.operator.v1.GetGossipKeyResponse
+	57, // 77: pyserve.operator.v1.Access.RotateSealKey:output_type -> pyserve.operator.v1.RotateSealKeyResponse
+	59, // 78: pyserve.operator.v1.Access.CancelSealKey:output_type -> pyserve.operator.v1.CancelSealKeyResponse
+	61, // 79: pyserve.operator.v1.Access.GetSealKey:output_type -> pyserve.operator.v1.GetSealKeyResponse
+	50, // 80: pyserve.operator.v1.Access.RotateReleaseKey:output_type -> pyserve.operator.v1.RotateReleaseKeyResponse
+	52, // 81: pyserve.operator.v1.Access.CancelReleaseKey:output_type -> pyserve.operator.v1.CancelReleaseKeyResponse
+	54, // 82: pyserve.operator.v1.Access.GetReleaseKey:output_type -> pyserve.operator.v1.GetReleaseKeyResponse
+	39, // 83: pyserve.operator.v1.Access.RotateSessionKey:output_type -> pyserve.operator.v1.RotateSessionKeyResponse
+	41, // 84: pyserve.operator.v1.Access.RotateLocalCa:output_type -> pyserve.operator.v1.RotateLocalCaResponse
+	36, // 85: pyserve.operator.v1.Access.GetAuthority:output_type -> pyserve.operator.v1.GetAuthorityResponse
+	29, // 86: pyserve.operator.v1.Access.ListAudit:output_type -> pyserve.operator.v1.ListAuditResponse
+	4,  // 87: pyserve.operator.v1.Access.Backup:output_type -> pyserve.operator.v1.BackupResponse
+	8,  // 88: pyserve.operator.v1.Access.Restore:output_type -> pyserve.operator.v1.RestoreResponse
+	2,  // 89: pyserve.operator.v1.Access.TakeOver:output_type -> pyserve.operator.v1.TakeOverResponse
+	65, // [65:90] is the sub-list for method output_type
+	40, // [40:65] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_access_proto_init() }
@@ -3936,7 +4035,7 @@ func file_pyserve_operator_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_access_proto_rawDesc), len(file_pyserve_operator_v1_access_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   61,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

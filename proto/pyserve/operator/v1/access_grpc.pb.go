@@ -38,6 +38,7 @@ const (
 	Access_CancelReleaseKey_FullMethodName = "/pyserve.operator.v1.Access/CancelReleaseKey"
 	Access_GetReleaseKey_FullMethodName    = "/pyserve.operator.v1.Access/GetReleaseKey"
 	Access_RotateSessionKey_FullMethodName = "/pyserve.operator.v1.Access/RotateSessionKey"
+	Access_RotateLocalCa_FullMethodName    = "/pyserve.operator.v1.Access/RotateLocalCa"
 	Access_GetAuthority_FullMethodName     = "/pyserve.operator.v1.Access/GetAuthority"
 	Access_ListAudit_FullMethodName        = "/pyserve.operator.v1.Access/ListAudit"
 	Access_Backup_FullMethodName           = "/pyserve.operator.v1.Access/Backup"
@@ -94,6 +95,9 @@ type AccessClient interface {
 	GetReleaseKey(ctx context.Context, in *GetReleaseKeyRequest, opts ...grpc.CallOption) (*GetReleaseKeyResponse, error)
 	// RotateSessionKey replaces the key for the cookies of auth.oidc, and waits for the connected nodes to confirm.
 	RotateSessionKey(ctx context.Context, in *RotateSessionKeyRequest, opts ...grpc.CallOption) (*RotateSessionKeyResponse, error)
+	// RotateLocalCa replaces the CA of ssl.local_ca and its certificates, and waits for the connected nodes to confirm.
+	// It returns NOT_FOUND if the cluster has no such CA.
+	RotateLocalCa(ctx context.Context, in *RotateLocalCaRequest, opts ...grpc.CallOption) (*RotateLocalCaResponse, error)
 	GetAuthority(ctx context.Context, in *GetAuthorityRequest, opts ...grpc.CallOption) (*GetAuthorityResponse, error)
 	// ListAudit returns the whole audit trail, oldest first, in parts. The client can verify its hash chain.
 	ListAudit(ctx context.Context, in *ListAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListAuditResponse], error)
@@ -306,6 +310,16 @@ func (c *accessClient) RotateSessionKey(ctx context.Context, in *RotateSessionKe
 	return out, nil
 }
 
+func (c *accessClient) RotateLocalCa(ctx context.Context, in *RotateLocalCaRequest, opts ...grpc.CallOption) (*RotateLocalCaResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RotateLocalCaResponse)
+	err := c.cc.Invoke(ctx, Access_RotateLocalCa_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *accessClient) GetAuthority(ctx context.Context, in *GetAuthorityRequest, opts ...grpc.CallOption) (*GetAuthorityResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetAuthorityResponse)
@@ -426,6 +440,9 @@ type AccessServer interface {
 	GetReleaseKey(context.Context, *GetReleaseKeyRequest) (*GetReleaseKeyResponse, error)
 	// RotateSessionKey replaces the key for the cookies of auth.oidc, and waits for the connected nodes to confirm.
 	RotateSessionKey(context.Context, *RotateSessionKeyRequest) (*RotateSessionKeyResponse, error)
+	// RotateLocalCa replaces the CA of ssl.local_ca and its certificates, and waits for the connected nodes to confirm.
+	// It returns NOT_FOUND if the cluster has no such CA.
+	RotateLocalCa(context.Context, *RotateLocalCaRequest) (*RotateLocalCaResponse, error)
 	GetAuthority(context.Context, *GetAuthorityRequest) (*GetAuthorityResponse, error)
 	// ListAudit returns the whole audit trail, oldest first, in parts. The client can verify its hash chain.
 	ListAudit(*ListAuditRequest, grpc.ServerStreamingServer[ListAuditResponse]) error
@@ -504,6 +521,9 @@ func (UnimplementedAccessServer) GetReleaseKey(context.Context, *GetReleaseKeyRe
 }
 func (UnimplementedAccessServer) RotateSessionKey(context.Context, *RotateSessionKeyRequest) (*RotateSessionKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateSessionKey not implemented")
+}
+func (UnimplementedAccessServer) RotateLocalCa(context.Context, *RotateLocalCaRequest) (*RotateLocalCaResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RotateLocalCa not implemented")
 }
 func (UnimplementedAccessServer) GetAuthority(context.Context, *GetAuthorityRequest) (*GetAuthorityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetAuthority not implemented")
@@ -883,6 +903,24 @@ func _Access_RotateSessionKey_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Access_RotateLocalCa_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RotateLocalCaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).RotateLocalCa(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_RotateLocalCa_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).RotateLocalCa(ctx, req.(*RotateLocalCaRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Access_GetAuthority_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetAuthorityRequest)
 	if err := dec(in); err != nil {
@@ -1030,6 +1068,10 @@ var Access_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RotateSessionKey",
 			Handler:    _Access_RotateSessionKey_Handler,
+		},
+		{
+			MethodName: "RotateLocalCa",
+			Handler:    _Access_RotateLocalCa_Handler,
 		},
 		{
 			MethodName: "GetAuthority",

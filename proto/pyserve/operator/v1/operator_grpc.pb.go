@@ -33,6 +33,7 @@ const (
 	Operator_ListBackends_FullMethodName      = "/pyserve.operator.v1.Operator/ListBackends"
 	Operator_ListCertificates_FullMethodName  = "/pyserve.operator.v1.Operator/ListCertificates"
 	Operator_RenewCertificate_FullMethodName  = "/pyserve.operator.v1.Operator/RenewCertificate"
+	Operator_GetLocalCa_FullMethodName        = "/pyserve.operator.v1.Operator/GetLocalCa"
 	Operator_ListControls_FullMethodName      = "/pyserve.operator.v1.Operator/ListControls"
 	Operator_RemoveControl_FullMethodName     = "/pyserve.operator.v1.Operator/RemoveControl"
 	Operator_ListRevisions_FullMethodName     = "/pyserve.operator.v1.Operator/ListRevisions"
@@ -103,6 +104,8 @@ type OperatorClient interface {
 	// RenewCertificate starts a new ACME order for a name without waiting for it. It returns NOT_FOUND if
 	// ssl.acme does not manage the name.
 	RenewCertificate(ctx context.Context, in *RenewCertificateRequest, opts ...grpc.CallOption) (*RenewCertificateResponse, error)
+	// GetLocalCa returns the certificate of the CA of ssl.local_ca, or NOT_FOUND.
+	GetLocalCa(ctx context.Context, in *GetLocalCaRequest, opts ...grpc.CallOption) (*GetLocalCaResponse, error)
 	ListControls(ctx context.Context, in *ListControlsRequest, opts ...grpc.CallOption) (*ListControlsResponse, error)
 	// RemoveControl permanently removes a stopped control node, or returns NOT_FOUND.
 	RemoveControl(ctx context.Context, in *RemoveControlRequest, opts ...grpc.CallOption) (*RemoveControlResponse, error)
@@ -362,6 +365,16 @@ func (c *operatorClient) RenewCertificate(ctx context.Context, in *RenewCertific
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RenewCertificateResponse)
 	err := c.cc.Invoke(ctx, Operator_RenewCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) GetLocalCa(ctx context.Context, in *GetLocalCaRequest, opts ...grpc.CallOption) (*GetLocalCaResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetLocalCaResponse)
+	err := c.cc.Invoke(ctx, Operator_GetLocalCa_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -823,6 +836,8 @@ type OperatorServer interface {
 	// RenewCertificate starts a new ACME order for a name without waiting for it. It returns NOT_FOUND if
 	// ssl.acme does not manage the name.
 	RenewCertificate(context.Context, *RenewCertificateRequest) (*RenewCertificateResponse, error)
+	// GetLocalCa returns the certificate of the CA of ssl.local_ca, or NOT_FOUND.
+	GetLocalCa(context.Context, *GetLocalCaRequest) (*GetLocalCaResponse, error)
 	ListControls(context.Context, *ListControlsRequest) (*ListControlsResponse, error)
 	// RemoveControl permanently removes a stopped control node, or returns NOT_FOUND.
 	RemoveControl(context.Context, *RemoveControlRequest) (*RemoveControlResponse, error)
@@ -952,6 +967,9 @@ func (UnimplementedOperatorServer) ListCertificates(*ListCertificatesRequest, gr
 }
 func (UnimplementedOperatorServer) RenewCertificate(context.Context, *RenewCertificateRequest) (*RenewCertificateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RenewCertificate not implemented")
+}
+func (UnimplementedOperatorServer) GetLocalCa(context.Context, *GetLocalCaRequest) (*GetLocalCaResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetLocalCa not implemented")
 }
 func (UnimplementedOperatorServer) ListControls(context.Context, *ListControlsRequest) (*ListControlsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListControls not implemented")
@@ -1237,6 +1255,24 @@ func _Operator_RenewCertificate_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(OperatorServer).RenewCertificate(ctx, req.(*RenewCertificateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_GetLocalCa_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetLocalCaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).GetLocalCa(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_GetLocalCa_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).GetLocalCa(ctx, req.(*GetLocalCaRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1866,6 +1902,10 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RenewCertificate",
 			Handler:    _Operator_RenewCertificate_Handler,
+		},
+		{
+			MethodName: "GetLocalCa",
+			Handler:    _Operator_GetLocalCa_Handler,
 		},
 		{
 			MethodName: "ListControls",

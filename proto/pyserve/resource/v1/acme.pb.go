@@ -57,8 +57,10 @@ type Acme struct {
 	OrdersPerHour uint32 `protobuf:"varint,15,opt,name=orders_per_hour,json=ordersPerHour,proto3" json:"orders_per_hour,omitempty"`
 	// "dns-01" if wildcards use another challenge than other names, and otherwise empty.
 	WildcardChallenge string `protobuf:"bytes,16,opt,name=wildcard_challenge,json=wildcardChallenge,proto3" json:"wildcard_challenge,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Order certificates for hosts at once, even if a certificate file covers them.
+	ReplaceFiles  bool `protobuf:"varint,17,opt,name=replace_files,json=replaceFiles,proto3" json:"replace_files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Acme) Reset() {
@@ -203,6 +205,13 @@ func (x *Acme) GetWildcardChallenge() string {
 	return ""
 }
 
+func (x *Acme) GetReplaceFiles() bool {
+	if x != nil {
+		return x.ReplaceFiles
+	}
+	return false
+}
+
 // ExternalAccount is an external account binding (RFC 8555 section 7.3.4).
 type ExternalAccount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -261,7 +270,7 @@ var File_pyserve_resource_v1_acme_proto protoreflect.FileDescriptor
 
 const file_pyserve_resource_v1_acme_proto_rawDesc = "" +
 	"\n" +
-	"\x1epyserve/resource/v1/acme.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/marks.proto\x1a\"pyserve/resource/v1/resource.proto\"\xbf\x05\n" +
+	"\x1epyserve/resource/v1/acme.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/marks.proto\x1a\"pyserve/resource/v1/resource.proto\"\xe4\x05\n" +
 	"\x04Acme\x12\x14\n" +
 	"\x05email\x18\x01 \x01(\tR\x05email\x12\x14\n" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\x12\x1c\n" +
@@ -279,7 +288,8 @@ const file_pyserve_resource_v1_acme_proto_rawDesc = "" +
 	"\thosts_url\x18\r \x01(\tB\x04\x90\xb5\x18\x06R\bhostsUrl\x12@\n" +
 	"\x0ehosts_interval\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\rhostsInterval\x12&\n" +
 	"\x0forders_per_hour\x18\x0f \x01(\rR\rordersPerHour\x12-\n" +
-	"\x12wildcard_challenge\x18\x10 \x01(\tR\x11wildcardChallenge\"\\\n" +
+	"\x12wildcard_challenge\x18\x10 \x01(\tR\x11wildcardChallenge\x12#\n" +
+	"\rreplace_files\x18\x11 \x01(\bR\freplaceFiles\"\\\n" +
 	"\x0fExternalAccount\x12\x15\n" +
 	"\x06key_id\x18\x01 \x01(\tR\x05keyId\x122\n" +
 	"\vhmac_sha256\x18\x02 \x01(\fB\x11\x90\xb5\x18\x03\xa2\xb5\x18\thmac_fileR\n" +

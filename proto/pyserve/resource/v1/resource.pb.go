@@ -574,6 +574,11 @@ type Listener struct {
 	ClientAuth *ClientAuth `protobuf:"bytes,23,opt,name=client_auth,json=clientAuth,proto3" json:"client_auth,omitempty"`
 	// Main listener only, instead of client_auth: the rules for all listeners. The first matching rule applies.
 	ClientAuthRules []*ClientAuthRule `protobuf:"bytes,24,rep,name=client_auth_rules,json=clientAuthRules,proto3" json:"client_auth_rules,omitempty"`
+	// Serve TLS with certificates from the cluster's local CA, even without a certificate file. All listeners with
+	// TLS have the same value.
+	LocalCa *LocalCa `protobuf:"bytes,25,opt,name=local_ca,json=localCa,proto3" json:"local_ca,omitempty"`
+	// Host names and wildcards for which a valid ACME certificate takes precedence over certificate files; sorted.
+	PreferAcme []string `protobuf:"bytes,26,rep,name=prefer_acme,json=preferAcme,proto3" json:"prefer_acme,omitempty"`
 	// Serve HTTP/3 on the UDP port with the same number. Requires TLS.
 	Http3 bool `protobuf:"varint,30,opt,name=http3,proto3" json:"http3,omitempty"`
 	// The UDP port advertised to clients, for port mapping. Zero means the bound port.
@@ -720,6 +725,20 @@ func (x *Listener) GetClientAuthRules() []*ClientAuthRule {
 	return nil
 }
 
+func (x *Listener) GetLocalCa() *LocalCa {
+	if x != nil {
+		return x.LocalCa
+	}
+	return nil
+}
+
+func (x *Listener) GetPreferAcme() []string {
+	if x != nil {
+		return x.PreferAcme
+	}
+	return nil
+}
+
 func (x *Listener) GetHttp3() bool {
 	if x != nil {
 		return x.Http3
@@ -769,6 +788,52 @@ func (x *Listener) GetTcp() bool {
 	return false
 }
 
+// LocalCa enables certificates for private names from a CA of the cluster.
+type LocalCa struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Domains that count as private, with their subdomains, besides the built-in ones; lower case, sorted.
+	Domains       []string `protobuf:"bytes,1,rep,name=domains,proto3" json:"domains,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocalCa) Reset() {
+	*x = LocalCa{}
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocalCa) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocalCa) ProtoMessage() {}
+
+func (x *LocalCa) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocalCa.ProtoReflect.Descriptor instead.
+func (*LocalCa) Descriptor() ([]byte, []int) {
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LocalCa) GetDomains() []string {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
+}
+
 // Tracing configures sampling and the OpenTelemetry collector.
 type Tracing struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -792,7 +857,7 @@ type Tracing struct {
 
 func (x *Tracing) Reset() {
 	*x = Tracing{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[1]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +869,7 @@ func (x *Tracing) String() string {
 func (*Tracing) ProtoMessage() {}
 
 func (x *Tracing) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[1]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +882,7 @@ func (x *Tracing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tracing.ProtoReflect.Descriptor instead.
 func (*Tracing) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{1}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Tracing) GetEndpoint() string {
@@ -880,7 +945,7 @@ type AdditionalListener struct {
 
 func (x *AdditionalListener) Reset() {
 	*x = AdditionalListener{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[2]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +957,7 @@ func (x *AdditionalListener) String() string {
 func (*AdditionalListener) ProtoMessage() {}
 
 func (x *AdditionalListener) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[2]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +970,7 @@ func (x *AdditionalListener) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdditionalListener.ProtoReflect.Descriptor instead.
 func (*AdditionalListener) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{2}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AdditionalListener) GetDefault() bool {
@@ -929,7 +994,7 @@ type ClientAuth struct {
 
 func (x *ClientAuth) Reset() {
 	*x = ClientAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[3]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1006,7 @@ func (x *ClientAuth) String() string {
 func (*ClientAuth) ProtoMessage() {}
 
 func (x *ClientAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[3]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1019,7 @@ func (x *ClientAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientAuth.ProtoReflect.Descriptor instead.
 func (*ClientAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{3}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ClientAuth) GetMode() ClientAuthMode {
@@ -996,7 +1061,7 @@ type ClientAuthRule struct {
 
 func (x *ClientAuthRule) Reset() {
 	*x = ClientAuthRule{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[4]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1073,7 @@ func (x *ClientAuthRule) String() string {
 func (*ClientAuthRule) ProtoMessage() {}
 
 func (x *ClientAuthRule) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[4]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1086,7 @@ func (x *ClientAuthRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientAuthRule.ProtoReflect.Descriptor instead.
 func (*ClientAuthRule) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{4}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ClientAuthRule) GetHosts() []string {
@@ -1076,7 +1141,7 @@ type ClientTimeouts struct {
 
 func (x *ClientTimeouts) Reset() {
 	*x = ClientTimeouts{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[5]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +1153,7 @@ func (x *ClientTimeouts) String() string {
 func (*ClientTimeouts) ProtoMessage() {}
 
 func (x *ClientTimeouts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[5]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,7 +1166,7 @@ func (x *ClientTimeouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientTimeouts.ProtoReflect.Descriptor instead.
 func (*ClientTimeouts) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{5}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ClientTimeouts) GetRequestHeader() *durationpb.Duration {
@@ -1150,7 +1215,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[6]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1162,7 +1227,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[6]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1175,7 +1240,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{6}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Certificate) GetChainPem() []byte {
@@ -1219,7 +1284,7 @@ type CertificateScope struct {
 
 func (x *CertificateScope) Reset() {
 	*x = CertificateScope{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1296,7 @@ func (x *CertificateScope) String() string {
 func (*CertificateScope) ProtoMessage() {}
 
 func (x *CertificateScope) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[7]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1309,7 @@ func (x *CertificateScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateScope.ProtoReflect.Descriptor instead.
 func (*CertificateScope) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{7}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CertificateScope) GetHosts() []string {
@@ -1356,7 +1421,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1433,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[8]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1446,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{8}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Route) GetPath() string {
@@ -1699,7 +1764,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1711,7 +1776,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[9]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1724,7 +1789,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{9}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Fault) GetDelay() *durationpb.Duration {
@@ -1764,7 +1829,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1841,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +1854,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Mirror) GetHost() string {
@@ -1835,7 +1900,7 @@ type MirrorTarget struct {
 
 func (x *MirrorTarget) Reset() {
 	*x = MirrorTarget{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1912,7 @@ func (x *MirrorTarget) String() string {
 func (*MirrorTarget) ProtoMessage() {}
 
 func (x *MirrorTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1925,7 @@ func (x *MirrorTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorTarget.ProtoReflect.Descriptor instead.
 func (*MirrorTarget) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MirrorTarget) GetPool() string {
@@ -1895,7 +1960,7 @@ type Buffering struct {
 
 func (x *Buffering) Reset() {
 	*x = Buffering{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +1972,7 @@ func (x *Buffering) String() string {
 func (*Buffering) ProtoMessage() {}
 
 func (x *Buffering) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +1985,7 @@ func (x *Buffering) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Buffering.ProtoReflect.Descriptor instead.
 func (*Buffering) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Buffering) GetMaxBytes() uint64 {
@@ -1947,7 +2012,7 @@ type Auth struct {
 
 func (x *Auth) Reset() {
 	*x = Auth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2024,7 @@ func (x *Auth) String() string {
 func (*Auth) ProtoMessage() {}
 
 func (x *Auth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2037,7 @@ func (x *Auth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Auth.ProtoReflect.Descriptor instead.
 func (*Auth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Auth) GetMethod() isAuth_Method {
@@ -2073,7 +2138,7 @@ type BasicAuth struct {
 
 func (x *BasicAuth) Reset() {
 	*x = BasicAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2150,7 @@ func (x *BasicAuth) String() string {
 func (*BasicAuth) ProtoMessage() {}
 
 func (x *BasicAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2163,7 @@ func (x *BasicAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BasicAuth.ProtoReflect.Descriptor instead.
 func (*BasicAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *BasicAuth) GetUsersFile() string {
@@ -2129,7 +2194,7 @@ type ForwardAuth struct {
 
 func (x *ForwardAuth) Reset() {
 	*x = ForwardAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2141,7 +2206,7 @@ func (x *ForwardAuth) String() string {
 func (*ForwardAuth) ProtoMessage() {}
 
 func (x *ForwardAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2154,7 +2219,7 @@ func (x *ForwardAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAuth.ProtoReflect.Descriptor instead.
 func (*ForwardAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ForwardAuth) GetUrl() string {
@@ -2203,7 +2268,7 @@ type JwtAuth struct {
 
 func (x *JwtAuth) Reset() {
 	*x = JwtAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2215,7 +2280,7 @@ func (x *JwtAuth) String() string {
 func (*JwtAuth) ProtoMessage() {}
 
 func (x *JwtAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2228,7 +2293,7 @@ func (x *JwtAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JwtAuth.ProtoReflect.Descriptor instead.
 func (*JwtAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *JwtAuth) GetIssuer() string {
@@ -2320,7 +2385,7 @@ type OidcAuth struct {
 
 func (x *OidcAuth) Reset() {
 	*x = OidcAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2332,7 +2397,7 @@ func (x *OidcAuth) String() string {
 func (*OidcAuth) ProtoMessage() {}
 
 func (x *OidcAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2345,7 +2410,7 @@ func (x *OidcAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OidcAuth.ProtoReflect.Descriptor instead.
 func (*OidcAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *OidcAuth) GetDiscoveryUrl() string {
@@ -2431,7 +2496,7 @@ type ClaimMatch struct {
 
 func (x *ClaimMatch) Reset() {
 	*x = ClaimMatch{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2508,7 @@ func (x *ClaimMatch) String() string {
 func (*ClaimMatch) ProtoMessage() {}
 
 func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2521,7 @@ func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimMatch.ProtoReflect.Descriptor instead.
 func (*ClaimMatch) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ClaimMatch) GetName() string {
@@ -2484,7 +2549,7 @@ type ClaimHeader struct {
 
 func (x *ClaimHeader) Reset() {
 	*x = ClaimHeader{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2561,7 @@ func (x *ClaimHeader) String() string {
 func (*ClaimHeader) ProtoMessage() {}
 
 func (x *ClaimHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2574,7 @@ func (x *ClaimHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimHeader.ProtoReflect.Descriptor instead.
 func (*ClaimHeader) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ClaimHeader) GetHeader() string {
@@ -2539,7 +2604,7 @@ type ApiKeyAuth struct {
 
 func (x *ApiKeyAuth) Reset() {
 	*x = ApiKeyAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2616,7 @@ func (x *ApiKeyAuth) String() string {
 func (*ApiKeyAuth) ProtoMessage() {}
 
 func (x *ApiKeyAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2629,7 @@ func (x *ApiKeyAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAuth.ProtoReflect.Descriptor instead.
 func (*ApiKeyAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ApiKeyAuth) GetHeader() string {
@@ -2603,7 +2668,7 @@ type AddressFilter struct {
 
 func (x *AddressFilter) Reset() {
 	*x = AddressFilter{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2615,7 +2680,7 @@ func (x *AddressFilter) String() string {
 func (*AddressFilter) ProtoMessage() {}
 
 func (x *AddressFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2628,7 +2693,7 @@ func (x *AddressFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFilter.ProtoReflect.Descriptor instead.
 func (*AddressFilter) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AddressFilter) GetAllow() []string {
@@ -2677,7 +2742,7 @@ type FieldMatch struct {
 
 func (x *FieldMatch) Reset() {
 	*x = FieldMatch{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2754,7 @@ func (x *FieldMatch) String() string {
 func (*FieldMatch) ProtoMessage() {}
 
 func (x *FieldMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2767,7 @@ func (x *FieldMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldMatch.ProtoReflect.Descriptor instead.
 func (*FieldMatch) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FieldMatch) GetName() string {
@@ -2789,7 +2854,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2801,7 +2866,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2814,7 +2879,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RateLimit) GetRequests() uint32 {
@@ -2871,7 +2936,7 @@ type Field struct {
 
 func (x *Field) Reset() {
 	*x = Field{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2883,7 +2948,7 @@ func (x *Field) String() string {
 func (*Field) ProtoMessage() {}
 
 func (x *Field) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2896,7 +2961,7 @@ func (x *Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Field.ProtoReflect.Descriptor instead.
 func (*Field) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Field) GetName() string {
@@ -2926,7 +2991,7 @@ type FieldEdits struct {
 
 func (x *FieldEdits) Reset() {
 	*x = FieldEdits{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2938,7 +3003,7 @@ func (x *FieldEdits) String() string {
 func (*FieldEdits) ProtoMessage() {}
 
 func (x *FieldEdits) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2951,7 +3016,7 @@ func (x *FieldEdits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldEdits.ProtoReflect.Descriptor instead.
 func (*FieldEdits) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FieldEdits) GetSet() []*Field {
@@ -2996,7 +3061,7 @@ type FieldReplacement struct {
 
 func (x *FieldReplacement) Reset() {
 	*x = FieldReplacement{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3008,7 +3073,7 @@ func (x *FieldReplacement) String() string {
 func (*FieldReplacement) ProtoMessage() {}
 
 func (x *FieldReplacement) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3021,7 +3086,7 @@ func (x *FieldReplacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldReplacement.ProtoReflect.Descriptor instead.
 func (*FieldReplacement) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FieldReplacement) GetName() string {
@@ -3063,7 +3128,7 @@ type Rewrite struct {
 
 func (x *Rewrite) Reset() {
 	*x = Rewrite{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3075,7 +3140,7 @@ func (x *Rewrite) String() string {
 func (*Rewrite) ProtoMessage() {}
 
 func (x *Rewrite) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3088,7 +3153,7 @@ func (x *Rewrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rewrite.ProtoReflect.Descriptor instead.
 func (*Rewrite) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Rewrite) GetRegex() string {
@@ -3132,7 +3197,7 @@ type QueryEdits struct {
 
 func (x *QueryEdits) Reset() {
 	*x = QueryEdits{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3144,7 +3209,7 @@ func (x *QueryEdits) String() string {
 func (*QueryEdits) ProtoMessage() {}
 
 func (x *QueryEdits) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3157,7 +3222,7 @@ func (x *QueryEdits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryEdits.ProtoReflect.Descriptor instead.
 func (*QueryEdits) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *QueryEdits) GetSet() []*Field {
@@ -3189,7 +3254,7 @@ type Redirect struct {
 
 func (x *Redirect) Reset() {
 	*x = Redirect{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3201,7 +3266,7 @@ func (x *Redirect) String() string {
 func (*Redirect) ProtoMessage() {}
 
 func (x *Redirect) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3214,7 +3279,7 @@ func (x *Redirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redirect.ProtoReflect.Descriptor instead.
 func (*Redirect) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Redirect) GetTo() string {
@@ -3250,7 +3315,7 @@ type Respond struct {
 
 func (x *Respond) Reset() {
 	*x = Respond{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3262,7 +3327,7 @@ func (x *Respond) String() string {
 func (*Respond) ProtoMessage() {}
 
 func (x *Respond) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3275,7 +3340,7 @@ func (x *Respond) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Respond.ProtoReflect.Descriptor instead.
 func (*Respond) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Respond) GetStatus() uint32 {
@@ -3320,7 +3385,7 @@ type Retries struct {
 
 func (x *Retries) Reset() {
 	*x = Retries{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3397,7 @@ func (x *Retries) String() string {
 func (*Retries) ProtoMessage() {}
 
 func (x *Retries) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3410,7 @@ func (x *Retries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retries.ProtoReflect.Descriptor instead.
 func (*Retries) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Retries) GetAttempts() uint32 {
@@ -3414,7 +3479,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3426,7 +3491,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3439,7 +3504,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Part) GetWeight() uint32 {
@@ -3513,7 +3578,7 @@ type Sticky struct {
 
 func (x *Sticky) Reset() {
 	*x = Sticky{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3525,7 +3590,7 @@ func (x *Sticky) String() string {
 func (*Sticky) ProtoMessage() {}
 
 func (x *Sticky) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3538,7 +3603,7 @@ func (x *Sticky) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sticky.ProtoReflect.Descriptor instead.
 func (*Sticky) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Sticky) GetCookie() string {
@@ -3584,7 +3649,7 @@ type Timeouts struct {
 
 func (x *Timeouts) Reset() {
 	*x = Timeouts{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3661,7 @@ func (x *Timeouts) String() string {
 func (*Timeouts) ProtoMessage() {}
 
 func (x *Timeouts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3609,7 +3674,7 @@ func (x *Timeouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timeouts.ProtoReflect.Descriptor instead.
 func (*Timeouts) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Timeouts) GetConnect() *durationpb.Duration {
@@ -3678,7 +3743,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3690,7 +3755,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3703,7 +3768,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Pool) GetBackends() []*Backend {
@@ -3786,7 +3851,7 @@ type LoadBalancing struct {
 
 func (x *LoadBalancing) Reset() {
 	*x = LoadBalancing{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3798,7 +3863,7 @@ func (x *LoadBalancing) String() string {
 func (*LoadBalancing) ProtoMessage() {}
 
 func (x *LoadBalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3811,7 +3876,7 @@ func (x *LoadBalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadBalancing.ProtoReflect.Descriptor instead.
 func (*LoadBalancing) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LoadBalancing) GetPolicy() BalancingPolicy {
@@ -3869,7 +3934,7 @@ type OutlierDetection struct {
 
 func (x *OutlierDetection) Reset() {
 	*x = OutlierDetection{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3881,7 +3946,7 @@ func (x *OutlierDetection) String() string {
 func (*OutlierDetection) ProtoMessage() {}
 
 func (x *OutlierDetection) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3894,7 +3959,7 @@ func (x *OutlierDetection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutlierDetection.ProtoReflect.Descriptor instead.
 func (*OutlierDetection) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *OutlierDetection) GetConsecutiveFailures() uint32 {
@@ -3972,7 +4037,7 @@ type CircuitBreaker struct {
 
 func (x *CircuitBreaker) Reset() {
 	*x = CircuitBreaker{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3984,7 +4049,7 @@ func (x *CircuitBreaker) String() string {
 func (*CircuitBreaker) ProtoMessage() {}
 
 func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3997,7 +4062,7 @@ func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CircuitBreaker.ProtoReflect.Descriptor instead.
 func (*CircuitBreaker) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CircuitBreaker) GetMaxConnections() uint32 {
@@ -4067,7 +4132,7 @@ type Backend struct {
 
 func (x *Backend) Reset() {
 	*x = Backend{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4144,7 @@ func (x *Backend) String() string {
 func (*Backend) ProtoMessage() {}
 
 func (x *Backend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4157,7 @@ func (x *Backend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backend.ProtoReflect.Descriptor instead.
 func (*Backend) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Backend) GetHost() string {
@@ -4193,7 +4258,7 @@ type ConsulService struct {
 
 func (x *ConsulService) Reset() {
 	*x = ConsulService{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4270,7 @@ func (x *ConsulService) String() string {
 func (*ConsulService) ProtoMessage() {}
 
 func (x *ConsulService) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4283,7 @@ func (x *ConsulService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsulService.ProtoReflect.Descriptor instead.
 func (*ConsulService) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ConsulService) GetName() string {
@@ -4255,7 +4320,7 @@ type KubernetesService struct {
 
 func (x *KubernetesService) Reset() {
 	*x = KubernetesService{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4332,7 @@ func (x *KubernetesService) String() string {
 func (*KubernetesService) ProtoMessage() {}
 
 func (x *KubernetesService) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4345,7 @@ func (x *KubernetesService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesService.ProtoReflect.Descriptor instead.
 func (*KubernetesService) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KubernetesService) GetNamespace() string {
@@ -4328,7 +4393,7 @@ type BackendTls struct {
 
 func (x *BackendTls) Reset() {
 	*x = BackendTls{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4340,7 +4405,7 @@ func (x *BackendTls) String() string {
 func (*BackendTls) ProtoMessage() {}
 
 func (x *BackendTls) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4353,7 +4418,7 @@ func (x *BackendTls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendTls.ProtoReflect.Descriptor instead.
 func (*BackendTls) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BackendTls) GetCaPem() []byte {
@@ -4440,7 +4505,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4452,7 +4517,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4465,7 +4530,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *HealthCheck) GetType() HealthCheckType {
@@ -4577,7 +4642,7 @@ type StatusRange struct {
 
 func (x *StatusRange) Reset() {
 	*x = StatusRange{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4654,7 @@ func (x *StatusRange) String() string {
 func (*StatusRange) ProtoMessage() {}
 
 func (x *StatusRange) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4667,7 @@ func (x *StatusRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRange.ProtoReflect.Descriptor instead.
 func (*StatusRange) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StatusRange) GetFirst() uint32 {
@@ -4636,7 +4701,7 @@ type DnsRecords struct {
 
 func (x *DnsRecords) Reset() {
 	*x = DnsRecords{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4648,7 +4713,7 @@ func (x *DnsRecords) String() string {
 func (*DnsRecords) ProtoMessage() {}
 
 func (x *DnsRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4661,7 +4726,7 @@ func (x *DnsRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsRecords.ProtoReflect.Descriptor instead.
 func (*DnsRecords) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DnsRecords) GetNames() []string {
@@ -4718,7 +4783,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4730,7 +4795,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4743,7 +4808,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Rollout) GetStrategy() string {
@@ -4794,7 +4859,7 @@ type DnsProvider struct {
 
 func (x *DnsProvider) Reset() {
 	*x = DnsProvider{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4806,7 +4871,7 @@ func (x *DnsProvider) String() string {
 func (*DnsProvider) ProtoMessage() {}
 
 func (x *DnsProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4819,7 +4884,7 @@ func (x *DnsProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsProvider.ProtoReflect.Descriptor instead.
 func (*DnsProvider) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DnsProvider) GetHook() bool {
@@ -4854,7 +4919,7 @@ type DnsCloudflare struct {
 
 func (x *DnsCloudflare) Reset() {
 	*x = DnsCloudflare{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4866,7 +4931,7 @@ func (x *DnsCloudflare) String() string {
 func (*DnsCloudflare) ProtoMessage() {}
 
 func (x *DnsCloudflare) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4879,7 +4944,7 @@ func (x *DnsCloudflare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsCloudflare.ProtoReflect.Descriptor instead.
 func (*DnsCloudflare) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DnsCloudflare) GetSecretSha256() []byte {
@@ -4907,7 +4972,7 @@ type DnsUpdate struct {
 
 func (x *DnsUpdate) Reset() {
 	*x = DnsUpdate{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4919,7 +4984,7 @@ func (x *DnsUpdate) String() string {
 func (*DnsUpdate) ProtoMessage() {}
 
 func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4932,7 +4997,7 @@ func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsUpdate.ProtoReflect.Descriptor instead.
 func (*DnsUpdate) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DnsUpdate) GetServer() string {
@@ -4974,7 +5039,7 @@ var File_pyserve_resource_v1_resource_proto protoreflect.FileDescriptor
 
 const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a\x1fpyserve/resource/v1/files.proto\x1a\x1fpyserve/resource/v1/marks.proto\x1a#pyserve/resource/v1/responses.proto\x1a\x1dpyserve/resource/v1/tcp.proto\"\x91\b\n" +
+	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a\x1fpyserve/resource/v1/files.proto\x1a\x1fpyserve/resource/v1/marks.proto\x1a#pyserve/resource/v1/responses.proto\x1a\x1dpyserve/resource/v1/tcp.proto\"\x83\t\n" +
 	"\bListener\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12'\n" +
@@ -4995,7 +5060,10 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x04hsts\x18\x16 \x01(\v2\x19.google.protobuf.DurationR\x04hsts\x12@\n" +
 	"\vclient_auth\x18\x17 \x01(\v2\x1f.pyserve.resource.v1.ClientAuthR\n" +
 	"clientAuth\x12f\n" +
-	"\x11client_auth_rules\x18\x18 \x03(\v2#.pyserve.resource.v1.ClientAuthRuleB\x15\xa2\xb5\x18\x11client_auth: listR\x0fclientAuthRules\x12\x14\n" +
+	"\x11client_auth_rules\x18\x18 \x03(\v2#.pyserve.resource.v1.ClientAuthRuleB\x15\xa2\xb5\x18\x11client_auth: listR\x0fclientAuthRules\x127\n" +
+	"\blocal_ca\x18\x19 \x01(\v2\x1c.pyserve.resource.v1.LocalCaR\alocalCa\x127\n" +
+	"\vprefer_acme\x18\x1a \x03(\tB\x16\xa2\xb5\x18\x12acme.replace_filesR\n" +
+	"preferAcme\x12\x14\n" +
 	"\x05http3\x18\x1e \x01(\bR\x05http3\x12-\n" +
 	"\n" +
 	"http3_port\x18\x1f \x01(\rB\x0e\xa2\xb5\x18\n" +
@@ -5005,7 +5073,9 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x05cache\x18\xf4\x03 \x01(\v2 .pyserve.resource.v1.CacheLimitsR\x05cache\x12Z\n" +
 	"\verror_pages\x18\xb6\x02 \x03(\v2\x1e.pyserve.resource.v1.ErrorPageB\x18\xa2\xb5\x18\x14defaults.error_pagesR\n" +
 	"errorPages\x12\x11\n" +
-	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\"\x82\x02\n" +
+	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\"#\n" +
+	"\aLocalCa\x12\x18\n" +
+	"\adomains\x18\x01 \x03(\tR\adomains\"\x82\x02\n" +
 	"\aTracing\x12\x1a\n" +
 	"\bendpoint\x18\x01 \x01(\tR\bendpoint\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12:\n" +
@@ -5423,7 +5493,7 @@ func file_pyserve_resource_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_resource_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(ClientAuthMode)(0),         // 0: pyserve.resource.v1.ClientAuthMode
 	(PathMatch)(0),              // 1: pyserve.resource.v1.PathMatch
@@ -5435,177 +5505,179 @@ var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(HashOn)(0),                 // 7: pyserve.resource.v1.HashOn
 	(HealthCheckType)(0),        // 8: pyserve.resource.v1.HealthCheckType
 	(*Listener)(nil),            // 9: pyserve.resource.v1.Listener
-	(*Tracing)(nil),             // 10: pyserve.resource.v1.Tracing
-	(*AdditionalListener)(nil),  // 11: pyserve.resource.v1.AdditionalListener
-	(*ClientAuth)(nil),          // 12: pyserve.resource.v1.ClientAuth
-	(*ClientAuthRule)(nil),      // 13: pyserve.resource.v1.ClientAuthRule
-	(*ClientTimeouts)(nil),      // 14: pyserve.resource.v1.ClientTimeouts
-	(*Certificate)(nil),         // 15: pyserve.resource.v1.Certificate
-	(*CertificateScope)(nil),    // 16: pyserve.resource.v1.CertificateScope
-	(*Route)(nil),               // 17: pyserve.resource.v1.Route
-	(*Fault)(nil),               // 18: pyserve.resource.v1.Fault
-	(*Mirror)(nil),              // 19: pyserve.resource.v1.Mirror
-	(*MirrorTarget)(nil),        // 20: pyserve.resource.v1.MirrorTarget
-	(*Buffering)(nil),           // 21: pyserve.resource.v1.Buffering
-	(*Auth)(nil),                // 22: pyserve.resource.v1.Auth
-	(*BasicAuth)(nil),           // 23: pyserve.resource.v1.BasicAuth
-	(*ForwardAuth)(nil),         // 24: pyserve.resource.v1.ForwardAuth
-	(*JwtAuth)(nil),             // 25: pyserve.resource.v1.JwtAuth
-	(*OidcAuth)(nil),            // 26: pyserve.resource.v1.OidcAuth
-	(*ClaimMatch)(nil),          // 27: pyserve.resource.v1.ClaimMatch
-	(*ClaimHeader)(nil),         // 28: pyserve.resource.v1.ClaimHeader
-	(*ApiKeyAuth)(nil),          // 29: pyserve.resource.v1.ApiKeyAuth
-	(*AddressFilter)(nil),       // 30: pyserve.resource.v1.AddressFilter
-	(*FieldMatch)(nil),          // 31: pyserve.resource.v1.FieldMatch
-	(*RateLimit)(nil),           // 32: pyserve.resource.v1.RateLimit
-	(*Field)(nil),               // 33: pyserve.resource.v1.Field
-	(*FieldEdits)(nil),          // 34: pyserve.resource.v1.FieldEdits
-	(*FieldReplacement)(nil),    // 35: pyserve.resource.v1.FieldReplacement
-	(*Rewrite)(nil),             // 36: pyserve.resource.v1.Rewrite
-	(*QueryEdits)(nil),          // 37: pyserve.resource.v1.QueryEdits
-	(*Redirect)(nil),            // 38: pyserve.resource.v1.Redirect
-	(*Respond)(nil),             // 39: pyserve.resource.v1.Respond
-	(*Retries)(nil),             // 40: pyserve.resource.v1.Retries
-	(*Part)(nil),                // 41: pyserve.resource.v1.Part
-	(*Sticky)(nil),              // 42: pyserve.resource.v1.Sticky
-	(*Timeouts)(nil),            // 43: pyserve.resource.v1.Timeouts
-	(*Pool)(nil),                // 44: pyserve.resource.v1.Pool
-	(*LoadBalancing)(nil),       // 45: pyserve.resource.v1.LoadBalancing
-	(*OutlierDetection)(nil),    // 46: pyserve.resource.v1.OutlierDetection
-	(*CircuitBreaker)(nil),      // 47: pyserve.resource.v1.CircuitBreaker
-	(*Backend)(nil),             // 48: pyserve.resource.v1.Backend
-	(*ConsulService)(nil),       // 49: pyserve.resource.v1.ConsulService
-	(*KubernetesService)(nil),   // 50: pyserve.resource.v1.KubernetesService
-	(*BackendTls)(nil),          // 51: pyserve.resource.v1.BackendTls
-	(*HealthCheck)(nil),         // 52: pyserve.resource.v1.HealthCheck
-	(*StatusRange)(nil),         // 53: pyserve.resource.v1.StatusRange
-	(*DnsRecords)(nil),          // 54: pyserve.resource.v1.DnsRecords
-	(*Rollout)(nil),             // 55: pyserve.resource.v1.Rollout
-	(*DnsProvider)(nil),         // 56: pyserve.resource.v1.DnsProvider
-	(*DnsCloudflare)(nil),       // 57: pyserve.resource.v1.DnsCloudflare
-	(*DnsUpdate)(nil),           // 58: pyserve.resource.v1.DnsUpdate
-	(*durationpb.Duration)(nil), // 59: google.protobuf.Duration
-	(*CacheLimits)(nil),         // 60: pyserve.resource.v1.CacheLimits
-	(*ErrorPage)(nil),           // 61: pyserve.resource.v1.ErrorPage
-	(*Files)(nil),               // 62: pyserve.resource.v1.Files
-	(*Cors)(nil),                // 63: pyserve.resource.v1.Cors
-	(*Compression)(nil),         // 64: pyserve.resource.v1.Compression
-	(*Cache)(nil),               // 65: pyserve.resource.v1.Cache
-	(*ErrorPages)(nil),          // 66: pyserve.resource.v1.ErrorPages
-	(*TcpRoute)(nil),            // 67: pyserve.resource.v1.TcpRoute
-	(ProxyProtocol)(0),          // 68: pyserve.resource.v1.ProxyProtocol
+	(*LocalCa)(nil),             // 10: pyserve.resource.v1.LocalCa
+	(*Tracing)(nil),             // 11: pyserve.resource.v1.Tracing
+	(*AdditionalListener)(nil),  // 12: pyserve.resource.v1.AdditionalListener
+	(*ClientAuth)(nil),          // 13: pyserve.resource.v1.ClientAuth
+	(*ClientAuthRule)(nil),      // 14: pyserve.resource.v1.ClientAuthRule
+	(*ClientTimeouts)(nil),      // 15: pyserve.resource.v1.ClientTimeouts
+	(*Certificate)(nil),         // 16: pyserve.resource.v1.Certificate
+	(*CertificateScope)(nil),    // 17: pyserve.resource.v1.CertificateScope
+	(*Route)(nil),               // 18: pyserve.resource.v1.Route
+	(*Fault)(nil),               // 19: pyserve.resource.v1.Fault
+	(*Mirror)(nil),              // 20: pyserve.resource.v1.Mirror
+	(*MirrorTarget)(nil),        // 21: pyserve.resource.v1.MirrorTarget
+	(*Buffering)(nil),           // 22: pyserve.resource.v1.Buffering
+	(*Auth)(nil),                // 23: pyserve.resource.v1.Auth
+	(*BasicAuth)(nil),           // 24: pyserve.resource.v1.BasicAuth
+	(*ForwardAuth)(nil),         // 25: pyserve.resource.v1.ForwardAuth
+	(*JwtAuth)(nil),             // 26: pyserve.resource.v1.JwtAuth
+	(*OidcAuth)(nil),            // 27: pyserve.resource.v1.OidcAuth
+	(*ClaimMatch)(nil),          // 28: pyserve.resource.v1.ClaimMatch
+	(*ClaimHeader)(nil),         // 29: pyserve.resource.v1.ClaimHeader
+	(*ApiKeyAuth)(nil),          // 30: pyserve.resource.v1.ApiKeyAuth
+	(*AddressFilter)(nil),       // 31: pyserve.resource.v1.AddressFilter
+	(*FieldMatch)(nil),          // 32: pyserve.resource.v1.FieldMatch
+	(*RateLimit)(nil),           // 33: pyserve.resource.v1.RateLimit
+	(*Field)(nil),               // 34: pyserve.resource.v1.Field
+	(*FieldEdits)(nil),          // 35: pyserve.resource.v1.FieldEdits
+	(*FieldReplacement)(nil),    // 36: pyserve.resource.v1.FieldReplacement
+	(*Rewrite)(nil),             // 37: pyserve.resource.v1.Rewrite
+	(*QueryEdits)(nil),          // 38: pyserve.resource.v1.QueryEdits
+	(*Redirect)(nil),            // 39: pyserve.resource.v1.Redirect
+	(*Respond)(nil),             // 40: pyserve.resource.v1.Respond
+	(*Retries)(nil),             // 41: pyserve.resource.v1.Retries
+	(*Part)(nil),                // 42: pyserve.resource.v1.Part
+	(*Sticky)(nil),              // 43: pyserve.resource.v1.Sticky
+	(*Timeouts)(nil),            // 44: pyserve.resource.v1.Timeouts
+	(*Pool)(nil),                // 45: pyserve.resource.v1.Pool
+	(*LoadBalancing)(nil),       // 46: pyserve.resource.v1.LoadBalancing
+	(*OutlierDetection)(nil),    // 47: pyserve.resource.v1.OutlierDetection
+	(*CircuitBreaker)(nil),      // 48: pyserve.resource.v1.CircuitBreaker
+	(*Backend)(nil),             // 49: pyserve.resource.v1.Backend
+	(*ConsulService)(nil),       // 50: pyserve.resource.v1.ConsulService
+	(*KubernetesService)(nil),   // 51: pyserve.resource.v1.KubernetesService
+	(*BackendTls)(nil),          // 52: pyserve.resource.v1.BackendTls
+	(*HealthCheck)(nil),         // 53: pyserve.resource.v1.HealthCheck
+	(*StatusRange)(nil),         // 54: pyserve.resource.v1.StatusRange
+	(*DnsRecords)(nil),          // 55: pyserve.resource.v1.DnsRecords
+	(*Rollout)(nil),             // 56: pyserve.resource.v1.Rollout
+	(*DnsProvider)(nil),         // 57: pyserve.resource.v1.DnsProvider
+	(*DnsCloudflare)(nil),       // 58: pyserve.resource.v1.DnsCloudflare
+	(*DnsUpdate)(nil),           // 59: pyserve.resource.v1.DnsUpdate
+	(*durationpb.Duration)(nil), // 60: google.protobuf.Duration
+	(*CacheLimits)(nil),         // 61: pyserve.resource.v1.CacheLimits
+	(*ErrorPage)(nil),           // 62: pyserve.resource.v1.ErrorPage
+	(*Files)(nil),               // 63: pyserve.resource.v1.Files
+	(*Cors)(nil),                // 64: pyserve.resource.v1.Cors
+	(*Compression)(nil),         // 65: pyserve.resource.v1.Compression
+	(*Cache)(nil),               // 66: pyserve.resource.v1.Cache
+	(*ErrorPages)(nil),          // 67: pyserve.resource.v1.ErrorPages
+	(*TcpRoute)(nil),            // 68: pyserve.resource.v1.TcpRoute
+	(ProxyProtocol)(0),          // 69: pyserve.resource.v1.ProxyProtocol
 }
 var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
-	14,  // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
-	11,  // 1: pyserve.resource.v1.Listener.additional:type_name -> pyserve.resource.v1.AdditionalListener
-	59,  // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
-	12,  // 3: pyserve.resource.v1.Listener.client_auth:type_name -> pyserve.resource.v1.ClientAuth
-	13,  // 4: pyserve.resource.v1.Listener.client_auth_rules:type_name -> pyserve.resource.v1.ClientAuthRule
-	10,  // 5: pyserve.resource.v1.Listener.tracing:type_name -> pyserve.resource.v1.Tracing
-	60,  // 6: pyserve.resource.v1.Listener.cache:type_name -> pyserve.resource.v1.CacheLimits
-	61,  // 7: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
-	33,  // 8: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
-	0,   // 9: pyserve.resource.v1.ClientAuth.mode:type_name -> pyserve.resource.v1.ClientAuthMode
-	12,  // 10: pyserve.resource.v1.ClientAuthRule.settings:type_name -> pyserve.resource.v1.ClientAuth
-	59,  // 11: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
-	59,  // 12: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
-	59,  // 13: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
-	59,  // 14: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
-	16,  // 15: pyserve.resource.v1.Certificate.scopes:type_name -> pyserve.resource.v1.CertificateScope
-	1,   // 16: pyserve.resource.v1.Route.match:type_name -> pyserve.resource.v1.PathMatch
-	43,  // 17: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
-	31,  // 18: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
-	31,  // 19: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
-	32,  // 20: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
-	34,  // 21: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
-	34,  // 22: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
-	38,  // 23: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
-	39,  // 24: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
-	62,  // 25: pyserve.resource.v1.Route.files:type_name -> pyserve.resource.v1.Files
-	40,  // 26: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
-	41,  // 27: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
-	42,  // 28: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
-	22,  // 29: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
-	30,  // 30: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
-	36,  // 31: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
-	19,  // 32: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
-	21,  // 33: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
-	63,  // 34: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
-	64,  // 35: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
-	65,  // 36: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
-	66,  // 37: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
-	18,  // 38: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
-	67,  // 39: pyserve.resource.v1.Route.tcp:type_name -> pyserve.resource.v1.TcpRoute
-	59,  // 40: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
-	20,  // 41: pyserve.resource.v1.Mirror.targets:type_name -> pyserve.resource.v1.MirrorTarget
-	23,  // 42: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
-	24,  // 43: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
-	25,  // 44: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
-	29,  // 45: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
-	26,  // 46: pyserve.resource.v1.Auth.oidc:type_name -> pyserve.resource.v1.OidcAuth
-	27,  // 47: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	28,  // 48: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	27,  // 49: pyserve.resource.v1.OidcAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	28,  // 50: pyserve.resource.v1.OidcAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	59,  // 51: pyserve.resource.v1.OidcAuth.session:type_name -> google.protobuf.Duration
-	59,  // 52: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
-	2,   // 53: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
-	3,   // 54: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
-	33,  // 55: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
-	33,  // 56: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
-	35,  // 57: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
-	37,  // 58: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
-	33,  // 59: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
-	59,  // 60: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
-	59,  // 61: pyserve.resource.v1.Retries.backoff:type_name -> google.protobuf.Duration
-	34,  // 62: pyserve.resource.v1.Part.request_headers:type_name -> pyserve.resource.v1.FieldEdits
-	34,  // 63: pyserve.resource.v1.Part.response_headers:type_name -> pyserve.resource.v1.FieldEdits
-	36,  // 64: pyserve.resource.v1.Part.rewrite:type_name -> pyserve.resource.v1.Rewrite
-	39,  // 65: pyserve.resource.v1.Part.respond:type_name -> pyserve.resource.v1.Respond
-	59,  // 66: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
-	4,   // 67: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
-	59,  // 68: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
-	59,  // 69: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
-	59,  // 70: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
-	59,  // 71: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
-	59,  // 72: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
-	59,  // 73: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
-	48,  // 74: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
-	52,  // 75: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
-	51,  // 76: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
-	45,  // 77: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
-	59,  // 78: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
-	46,  // 79: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
-	47,  // 80: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
-	5,   // 81: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
-	68,  // 82: pyserve.resource.v1.Pool.send_proxy_protocol:type_name -> pyserve.resource.v1.ProxyProtocol
-	6,   // 83: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
-	7,   // 84: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
-	59,  // 85: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
-	59,  // 86: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
-	59,  // 87: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
-	59,  // 88: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
-	3,   // 89: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
-	5,   // 90: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
-	49,  // 91: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
-	50,  // 92: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
-	8,   // 93: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
-	59,  // 94: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	59,  // 95: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	53,  // 96: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
-	33,  // 97: pyserve.resource.v1.HealthCheck.headers:type_name -> pyserve.resource.v1.Field
-	59,  // 98: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
-	58,  // 99: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	57,  // 100: pyserve.resource.v1.DnsRecords.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
-	59,  // 101: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
-	59,  // 102: pyserve.resource.v1.Rollout.watch:type_name -> google.protobuf.Duration
-	58,  // 103: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	57,  // 104: pyserve.resource.v1.DnsProvider.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
-	105, // [105:105] is the sub-list for method output_type
-	105, // [105:105] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	15,  // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
+	12,  // 1: pyserve.resource.v1.Listener.additional:type_name -> pyserve.resource.v1.AdditionalListener
+	60,  // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
+	13,  // 3: pyserve.resource.v1.Listener.client_auth:type_name -> pyserve.resource.v1.ClientAuth
+	14,  // 4: pyserve.resource.v1.Listener.client_auth_rules:type_name -> pyserve.resource.v1.ClientAuthRule
+	10,  // 5: pyserve.resource.v1.Listener.local_ca:type_name -> pyserve.resource.v1.LocalCa
+	11,  // 6: pyserve.resource.v1.Listener.tracing:type_name -> pyserve.resource.v1.Tracing
+	61,  // 7: pyserve.resource.v1.Listener.cache:type_name -> pyserve.resource.v1.CacheLimits
+	62,  // 8: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
+	34,  // 9: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
+	0,   // 10: pyserve.resource.v1.ClientAuth.mode:type_name -> pyserve.resource.v1.ClientAuthMode
+	13,  // 11: pyserve.resource.v1.ClientAuthRule.settings:type_name -> pyserve.resource.v1.ClientAuth
+	60,  // 12: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
+	60,  // 13: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
+	60,  // 14: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
+	60,  // 15: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
+	17,  // 16: pyserve.resource.v1.Certificate.scopes:type_name -> pyserve.resource.v1.CertificateScope
+	1,   // 17: pyserve.resource.v1.Route.match:type_name -> pyserve.resource.v1.PathMatch
+	44,  // 18: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
+	32,  // 19: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
+	32,  // 20: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
+	33,  // 21: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
+	35,  // 22: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
+	35,  // 23: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
+	39,  // 24: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
+	40,  // 25: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
+	63,  // 26: pyserve.resource.v1.Route.files:type_name -> pyserve.resource.v1.Files
+	41,  // 27: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
+	42,  // 28: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
+	43,  // 29: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
+	23,  // 30: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
+	31,  // 31: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
+	37,  // 32: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
+	20,  // 33: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
+	22,  // 34: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
+	64,  // 35: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
+	65,  // 36: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
+	66,  // 37: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
+	67,  // 38: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
+	19,  // 39: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
+	68,  // 40: pyserve.resource.v1.Route.tcp:type_name -> pyserve.resource.v1.TcpRoute
+	60,  // 41: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
+	21,  // 42: pyserve.resource.v1.Mirror.targets:type_name -> pyserve.resource.v1.MirrorTarget
+	24,  // 43: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
+	25,  // 44: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
+	26,  // 45: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
+	30,  // 46: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
+	27,  // 47: pyserve.resource.v1.Auth.oidc:type_name -> pyserve.resource.v1.OidcAuth
+	28,  // 48: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	29,  // 49: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	28,  // 50: pyserve.resource.v1.OidcAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	29,  // 51: pyserve.resource.v1.OidcAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	60,  // 52: pyserve.resource.v1.OidcAuth.session:type_name -> google.protobuf.Duration
+	60,  // 53: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
+	2,   // 54: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
+	3,   // 55: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
+	34,  // 56: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
+	34,  // 57: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
+	36,  // 58: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
+	38,  // 59: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
+	34,  // 60: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
+	60,  // 61: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
+	60,  // 62: pyserve.resource.v1.Retries.backoff:type_name -> google.protobuf.Duration
+	35,  // 63: pyserve.resource.v1.Part.request_headers:type_name -> pyserve.resource.v1.FieldEdits
+	35,  // 64: pyserve.resource.v1.Part.response_headers:type_name -> pyserve.resource.v1.FieldEdits
+	37,  // 65: pyserve.resource.v1.Part.rewrite:type_name -> pyserve.resource.v1.Rewrite
+	40,  // 66: pyserve.resource.v1.Part.respond:type_name -> pyserve.resource.v1.Respond
+	60,  // 67: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
+	4,   // 68: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
+	60,  // 69: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
+	60,  // 70: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
+	60,  // 71: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
+	60,  // 72: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
+	60,  // 73: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
+	60,  // 74: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
+	49,  // 75: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
+	53,  // 76: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
+	52,  // 77: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
+	46,  // 78: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
+	60,  // 79: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
+	47,  // 80: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
+	48,  // 81: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
+	5,   // 82: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
+	69,  // 83: pyserve.resource.v1.Pool.send_proxy_protocol:type_name -> pyserve.resource.v1.ProxyProtocol
+	6,   // 84: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
+	7,   // 85: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
+	60,  // 86: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
+	60,  // 87: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
+	60,  // 88: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
+	60,  // 89: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
+	3,   // 90: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
+	5,   // 91: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
+	50,  // 92: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
+	51,  // 93: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
+	8,   // 94: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
+	60,  // 95: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	60,  // 96: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	54,  // 97: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
+	34,  // 98: pyserve.resource.v1.HealthCheck.headers:type_name -> pyserve.resource.v1.Field
+	60,  // 99: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
+	59,  // 100: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	58,  // 101: pyserve.resource.v1.DnsRecords.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
+	60,  // 102: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
+	60,  // 103: pyserve.resource.v1.Rollout.watch:type_name -> google.protobuf.Duration
+	59,  // 104: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	58,  // 105: pyserve.resource.v1.DnsProvider.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
+	106, // [106:106] is the sub-list for method output_type
+	106, // [106:106] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_resource_proto_init() }
@@ -5618,28 +5690,28 @@ func file_pyserve_resource_v1_resource_proto_init() {
 	file_pyserve_resource_v1_marks_proto_init()
 	file_pyserve_resource_v1_responses_proto_init()
 	file_pyserve_resource_v1_tcp_proto_init()
-	file_pyserve_resource_v1_resource_proto_msgTypes[13].OneofWrappers = []any{
+	file_pyserve_resource_v1_resource_proto_msgTypes[14].OneofWrappers = []any{
 		(*Auth_Basic)(nil),
 		(*Auth_Forward)(nil),
 		(*Auth_Jwt)(nil),
 		(*Auth_ApiKey)(nil),
 		(*Auth_Oidc)(nil),
 	}
-	file_pyserve_resource_v1_resource_proto_msgTypes[22].OneofWrappers = []any{
+	file_pyserve_resource_v1_resource_proto_msgTypes[23].OneofWrappers = []any{
 		(*FieldMatch_Exact)(nil),
 		(*FieldMatch_Regex)(nil),
 		(*FieldMatch_Present)(nil),
 	}
-	file_pyserve_resource_v1_resource_proto_msgTypes[36].OneofWrappers = []any{}
-	file_pyserve_resource_v1_resource_proto_msgTypes[42].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[37].OneofWrappers = []any{}
 	file_pyserve_resource_v1_resource_proto_msgTypes[43].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[44].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_resource_v1_resource_proto_rawDesc), len(file_pyserve_resource_v1_resource_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

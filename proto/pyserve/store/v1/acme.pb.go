@@ -22,6 +22,70 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// LocalCa is the CA of ssl.local_ca. Only control nodes have it.
+type LocalCa struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// DER.
+	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	// PKCS #8, DER.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// When an operator replaced the previous CA with this one. Unset for a cluster's first CA.
+	Rotated       *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=rotated,proto3" json:"rotated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocalCa) Reset() {
+	*x = LocalCa{}
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocalCa) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocalCa) ProtoMessage() {}
+
+func (x *LocalCa) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocalCa.ProtoReflect.Descriptor instead.
+func (*LocalCa) Descriptor() ([]byte, []int) {
+	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *LocalCa) GetCertificate() []byte {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *LocalCa) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *LocalCa) GetRotated() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Rotated
+	}
+	return nil
+}
+
 // AcmeAccount is the cluster's account at a CA.
 type AcmeAccount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -42,7 +106,7 @@ type AcmeAccount struct {
 
 func (x *AcmeAccount) Reset() {
 	*x = AcmeAccount{}
-	mi := &file_pyserve_store_v1_acme_proto_msgTypes[0]
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -54,7 +118,7 @@ func (x *AcmeAccount) String() string {
 func (*AcmeAccount) ProtoMessage() {}
 
 func (x *AcmeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_store_v1_acme_proto_msgTypes[0]
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -67,7 +131,7 @@ func (x *AcmeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcmeAccount.ProtoReflect.Descriptor instead.
 func (*AcmeAccount) Descriptor() ([]byte, []int) {
-	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{0}
+	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *AcmeAccount) GetDirectory() string {
@@ -146,7 +210,7 @@ type AcmeOrder struct {
 
 func (x *AcmeOrder) Reset() {
 	*x = AcmeOrder{}
-	mi := &file_pyserve_store_v1_acme_proto_msgTypes[1]
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -158,7 +222,7 @@ func (x *AcmeOrder) String() string {
 func (*AcmeOrder) ProtoMessage() {}
 
 func (x *AcmeOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_store_v1_acme_proto_msgTypes[1]
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -171,7 +235,7 @@ func (x *AcmeOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcmeOrder.ProtoReflect.Descriptor instead.
 func (*AcmeOrder) Descriptor() ([]byte, []int) {
-	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{1}
+	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *AcmeOrder) GetDirectory() string {
@@ -290,7 +354,7 @@ type AcmeBackoff struct {
 
 func (x *AcmeBackoff) Reset() {
 	*x = AcmeBackoff{}
-	mi := &file_pyserve_store_v1_acme_proto_msgTypes[2]
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +366,7 @@ func (x *AcmeBackoff) String() string {
 func (*AcmeBackoff) ProtoMessage() {}
 
 func (x *AcmeBackoff) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_store_v1_acme_proto_msgTypes[2]
+	mi := &file_pyserve_store_v1_acme_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +379,7 @@ func (x *AcmeBackoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcmeBackoff.ProtoReflect.Descriptor instead.
 func (*AcmeBackoff) Descriptor() ([]byte, []int) {
-	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{2}
+	return file_pyserve_store_v1_acme_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AcmeBackoff) GetDirectory() string {
@@ -364,7 +428,11 @@ var File_pyserve_store_v1_acme_proto protoreflect.FileDescriptor
 
 const file_pyserve_store_v1_acme_proto_rawDesc = "" +
 	"\n" +
-	"\x1bpyserve/store/v1/acme.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9\x01\n" +
+	"\x1bpyserve/store/v1/acme.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"s\n" +
+	"\aLocalCa\x12 \n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x124\n" +
+	"\arotated\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\arotated\"\xb9\x01\n" +
 	"\vAcmeAccount\x12\x1c\n" +
 	"\tdirectory\x18\x01 \x01(\tR\tdirectory\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
@@ -410,24 +478,26 @@ func file_pyserve_store_v1_acme_proto_rawDescGZIP() []byte {
 	return file_pyserve_store_v1_acme_proto_rawDescData
 }
 
-var file_pyserve_store_v1_acme_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_pyserve_store_v1_acme_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_pyserve_store_v1_acme_proto_goTypes = []any{
-	(*AcmeAccount)(nil),           // 0: pyserve.store.v1.AcmeAccount
-	(*AcmeOrder)(nil),             // 1: pyserve.store.v1.AcmeOrder
-	(*AcmeBackoff)(nil),           // 2: pyserve.store.v1.AcmeBackoff
-	(*timestamppb.Timestamp)(nil), // 3: google.protobuf.Timestamp
+	(*LocalCa)(nil),               // 0: pyserve.store.v1.LocalCa
+	(*AcmeAccount)(nil),           // 1: pyserve.store.v1.AcmeAccount
+	(*AcmeOrder)(nil),             // 2: pyserve.store.v1.AcmeOrder
+	(*AcmeBackoff)(nil),           // 3: pyserve.store.v1.AcmeBackoff
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
 }
 var file_pyserve_store_v1_acme_proto_depIdxs = []int32{
-	3, // 0: pyserve.store.v1.AcmeAccount.created:type_name -> google.protobuf.Timestamp
-	3, // 1: pyserve.store.v1.AcmeOrder.next_attempt:type_name -> google.protobuf.Timestamp
-	3, // 2: pyserve.store.v1.AcmeOrder.unneeded_since:type_name -> google.protobuf.Timestamp
-	2, // 3: pyserve.store.v1.AcmeOrder.backoffs:type_name -> pyserve.store.v1.AcmeBackoff
-	3, // 4: pyserve.store.v1.AcmeBackoff.retry_at:type_name -> google.protobuf.Timestamp
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	4, // 0: pyserve.store.v1.LocalCa.rotated:type_name -> google.protobuf.Timestamp
+	4, // 1: pyserve.store.v1.AcmeAccount.created:type_name -> google.protobuf.Timestamp
+	4, // 2: pyserve.store.v1.AcmeOrder.next_attempt:type_name -> google.protobuf.Timestamp
+	4, // 3: pyserve.store.v1.AcmeOrder.unneeded_since:type_name -> google.protobuf.Timestamp
+	3, // 4: pyserve.store.v1.AcmeOrder.backoffs:type_name -> pyserve.store.v1.AcmeBackoff
+	4, // 5: pyserve.store.v1.AcmeBackoff.retry_at:type_name -> google.protobuf.Timestamp
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_store_v1_acme_proto_init() }
@@ -441,7 +511,7 @@ func file_pyserve_store_v1_acme_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_store_v1_acme_proto_rawDesc), len(file_pyserve_store_v1_acme_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
