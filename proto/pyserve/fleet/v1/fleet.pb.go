@@ -3156,6 +3156,8 @@ type Status struct {
 	MissingSites []*v1.MissingSite `protobuf:"bytes,480,rep,name=missing_sites,json=missingSites,proto3" json:"missing_sites,omitempty"`
 	// Why pyserve run has not applied its config file. Empty on other nodes.
 	ConfigFileError string `protobuf:"bytes,620,opt,name=config_file_error,json=configFileError,proto3" json:"config_file_error,omitempty"`
+	// How the config file of pyserve run differs from the active config, if there is no error.
+	ConfigFileNotice string `protobuf:"bytes,621,opt,name=config_file_notice,json=configFileNotice,proto3" json:"config_file_notice,omitempty"`
 	// The node sees another serving node in gossip. False from older nodes.
 	HasPeers bool `protobuf:"varint,640,opt,name=has_peers,json=hasPeers,proto3" json:"has_peers,omitempty"`
 	// The gossip addresses that the node cannot reach directly. At most 16. Empty from older nodes.
@@ -3346,6 +3348,13 @@ func (x *Status) GetMissingSites() []*v1.MissingSite {
 func (x *Status) GetConfigFileError() string {
 	if x != nil {
 		return x.ConfigFileError
+	}
+	return ""
+}
+
+func (x *Status) GetConfigFileNotice() string {
+	if x != nil {
+		return x.ConfigFileNotice
 	}
 	return ""
 }
@@ -6133,7 +6142,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bNeedFull\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\t\n" +
-	"\aLeaving\"\xae\t\n" +
+	"\aLeaving\"\xdd\t\n" +
 	"\x06Status\x123\n" +
 	"\aapplied\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\aapplied\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12%\n" +
@@ -6159,7 +6168,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"admin_port\x18\x9c\x04 \x01(\rR\tadminPort\x12=\n" +
 	"\x06purged\x18\xd8\x04 \x03(\v2$.pyserve.fleet.v1.Status.PurgedEntryR\x06purged\x12B\n" +
 	"\rmissing_sites\x18\xe0\x03 \x03(\v2\x1c.pyserve.site.v1.MissingSiteR\fmissingSites\x12+\n" +
-	"\x11config_file_error\x18\xec\x04 \x01(\tR\x0fconfigFileError\x12\x1c\n" +
+	"\x11config_file_error\x18\xec\x04 \x01(\tR\x0fconfigFileError\x12-\n" +
+	"\x12config_file_notice\x18\xed\x04 \x01(\tR\x10configFileNotice\x12\x1c\n" +
 	"\thas_peers\x18\x80\x05 \x01(\bR\bhasPeers\x12!\n" +
 	"\vunreachable\x18\x94\x05 \x03(\tR\vunreachable\x120\n" +
 	"\x06logins\x18\xa8\x05 \x03(\v2\x17.pyserve.fleet.v1.LoginR\x06logins\x1a9\n" +

@@ -1665,8 +1665,10 @@ type ApplyResult struct {
 	SiteMissing bool `protobuf:"varint,480,opt,name=site_missing,json=siteMissing,proto3" json:"site_missing,omitempty"`
 	// For REFUSED: the safe strategy predicts harm. ApplyOptions.accept_harm overrides the refusal.
 	PredictedHarm bool `protobuf:"varint,600,opt,name=predicted_harm,json=predictedHarm,proto3" json:"predicted_harm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// For REFUSED: the only cause is an unreachable backend, so the same config may succeed later.
+	BackendUnreachable bool `protobuf:"varint,720,opt,name=backend_unreachable,json=backendUnreachable,proto3" json:"backend_unreachable,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ApplyResult) Reset() {
@@ -1737,6 +1739,13 @@ func (x *ApplyResult) GetSiteMissing() bool {
 func (x *ApplyResult) GetPredictedHarm() bool {
 	if x != nil {
 		return x.PredictedHarm
+	}
+	return false
+}
+
+func (x *ApplyResult) GetBackendUnreachable() bool {
+	if x != nil {
+		return x.BackendUnreachable
 	}
 	return false
 }
@@ -6507,14 +6516,15 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\fNodeProgress\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\x05phase\x18\x02 \x01(\x0e2\x1e.pyserve.operator.v1.NodePhaseR\x05phase\x12\x12\n" +
-	"\x04note\x18\x03 \x01(\tR\x04note\"\xe2\x01\n" +
+	"\x04note\x18\x03 \x01(\tR\x04note\"\x94\x02\n" +
 	"\vApplyResult\x12;\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2!.pyserve.operator.v1.ApplyOutcomeR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\"\n" +
 	"\fsite_missing\x18\xe0\x03 \x01(\bR\vsiteMissing\x12&\n" +
-	"\x0epredicted_harm\x18\xd8\x04 \x01(\bR\rpredictedHarm\"\\\n" +
+	"\x0epredicted_harm\x18\xd8\x04 \x01(\bR\rpredictedHarm\x120\n" +
+	"\x13backend_unreachable\x18\xd0\x05 \x01(\bR\x12backendUnreachable\"\\\n" +
 	"\vDiffRequest\x121\n" +
 	"\x04part\x18\x01 \x01(\v2\x1d.pyserve.operator.v1.FilePartR\x04part\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\x9b\x01\n" +
