@@ -274,6 +274,7 @@ func discoveryAdvice(key, name string) string {
 }
 
 // shortForm reads "HOST:PORT", "http://HOST[:PORT]", "https://HOST[:PORT]" or "unix:PATH".
+// ":PORT" is a port of localhost.
 func (r backendDecoder) shortForm(v value, b *backend) bool {
 	if r.RecordsShape(v, func() shape { return shape{"type": "string", "pattern": ":"} }) {
 		return false
@@ -289,6 +290,10 @@ func (r backendDecoder) shortForm(v value, b *backend) bool {
 	scheme = strings.ToLower(scheme)
 	a, ok := syntax.SplitAddress(text)
 	kind, name, _ := strings.Cut(text, ":")
+	if kind == "" && strings.Trim(name, "0123456789") == "" {
+		r.Uses(5, "a backend written as :PORT")
+		a, ok = syntax.SplitAddress("localhost" + text)
+	}
 	discovered := discoveryAdvice(kind, name)
 	switch {
 	case strings.Contains(text, "@"): // do not print a password

@@ -48,6 +48,8 @@ func TestBackendKinds(t *testing.T) {
 func TestInvalidBackends(t *testing.T) {
 	for written, want := range map[string]string{
 		`api`:                            "expected HOST:PORT",
+		`":0"`:                           "a port from 1 to 65535",
+		`":"`:                            "expected HOST:PORT",
 		`api:0`:                          "a port from 1 to 65535",
 		`"::1:80"`:                       "[::1]:8000",
 		`"http://a:80/v1"`:               "has a path",
@@ -259,4 +261,25 @@ func TestMistakesInRoutes(t *testing.T) {
 	}
 	wantProblems(t, routeEntry("headers: {Cache-Control: no-cache, Content-Type: a/b, Server-Id: a, X-Age: a, "+
 		"Access-Control-Request-Method: PUT}\nquery: {$filter: a, location: b}"), nil)
+}
+
+func TestShortFormsEqualTheLongForms(t *testing.T) {
+	for short, long := range map[string]string{
+		`backends: [":3000"]`:                   "backends: [localhost:3000]",
+		"port: 3000\nhealth_check: {path: /up}": "port: 3000\nhealth_check: {type: http, path: /up}",
+	} {
+		got := mustParse(t, routeEntry(short), nil)
+		want := mustParse(t, routeEntry(long), nil)
+		if len(got.Pools) != 1 {
+			t.Fatalf("%s: got %d pools, want 1", short, len(got.Pools))
+		}
+		for name, pool := range got.Pools {
+			if !proto.Equal(pool, want.Pools[name]) {
+				t.Errorf("%s: got %v, want %v", short, pool, want.Pools[name])
+			}
+		}
+		if since := got.Guards.Syntax.Since; since != 5 {
+			t.Errorf("%s: requires control nodes of %v, want 0.5.0", short, since)
+		}
+	}
 }

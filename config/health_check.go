@@ -49,7 +49,7 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 	Form: "a mapping such as {type: http, path: /healthz}",
 	Keys: []key[healthCheckDecoder, checkSettings]{
 		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp",
-			Doc: "tcp: a connection succeeds (including the TLS handshake, with `ssl`), and the response " +
+			Doc: "the default is http if a key such as `path` requires HTTP; tcp: a connection succeeds (including the TLS handshake, with `ssl`), and the response " +
 				"contains `expect`; http: " +
 				"GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: " +
 				"a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
@@ -110,6 +110,10 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 		return nil, false
 	}
 	kind := s.kind.Or("tcp")
+	if !s.kind.IsSet() && s.hasHTTPKey() {
+		r.Uses(5, "an HTTP health check without `type`")
+		kind = "http"
+	}
 	s.rejectKeys(r, kind)
 	if kind == "none" {
 		s.warnUnused(r)
@@ -156,6 +160,10 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 		r.escapes(s.path.At, check.Path)
 	}
 	return check, r.ErrorCount() == before
+}
+
+func (s *checkSettings) hasHTTPKey() bool {
+	return s.path.IsSet() || s.host.IsSet() || s.headers.IsSet() || s.statuses.IsSet() || s.body.IsSet()
 }
 
 // rejectKeys rejects keys that do not apply to the health check type.

@@ -43,6 +43,8 @@ func TestHealthChecks(t *testing.T) {
 		"{interval: 1s}":                 short,
 		"{type: none}":                   {Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE},
 		"{type: http}":                   http,
+		"{path: /}":                      http,
+		"{expected_status: 200-399}":     http,
 		"{type: grpc}":                   grpc,
 		"{type: grpc, path: /}":          grpc,
 		"{type: grpc, path: /shop.Cart}": cart,
@@ -88,7 +90,7 @@ func TestHealthCheckProblems(t *testing.T) {
 		"{unhealthy_threshold: 101}":  "unhealthy_threshold: 101 is out of range: expected an integer from 1 to 100",
 		"{type: htpp}":                `type: "htpp" is not valid here: did you mean http?`,
 		"{type: smtp}":                `type: "smtp" is not valid here: expected tcp, http, grpc, websocket or none`,
-		"{path: /up}": "path: applies only to type: http, grpc and websocket, but the type is tcp: " +
+		"{type: tcp, path: /up}": "path: applies only to type: http, grpc and websocket, but the type is tcp: " +
 			"use one of them, or remove this key",
 		"{type: none, path: /up}": "path: applies only to type: " +
 			"http, grpc and websocket, but the type is none: use one of them, or remove this key",
@@ -127,7 +129,7 @@ func TestHealthCheckRequestProblems(t *testing.T) {
 	const check = "3: server.reverse_proxy[0].health_check."
 	const notAHost = " is not a host: expected a host such as shop.example.com, optionally with a port"
 	for written, want := range map[string]string{
-		"{host: a}":                                "host: applies only to type: http, grpc and websocket, but the type is tcp: use one of them, or remove this key",
+		"{type: tcp, host: a}":                     "host: applies only to type: http, grpc and websocket, but the type is tcp: use one of them, or remove this key",
 		"{type: http, host: 'https://a'}":          `host: "https://a"` + notAHost,
 		"{type: http, host: ''}":                   `host: ""` + notAHost,
 		"{type: http, host: '*.a'}":                `host: "*.a"` + notAHost,
