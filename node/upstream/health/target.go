@@ -66,7 +66,7 @@ func newTarget(b *upstream.Backend) *target {
 }
 
 func (t *target) prepareHTTP(c *resourcev1.HealthCheck) {
-	request := "GET " + cmp.Or(c.GetPath(), "/") + " HTTP/1.1\r\nHost: " + cmp.Or(c.GetHost(), t.backend.Authority()) + "\r\n"
+	request := "GET " + cmp.Or(c.GetPath(), "/") + " HTTP/1.1\r\nHost: " + probeHost(t.backend) + "\r\n"
 	for _, h := range withDefaults(c.GetHeaders(), "User-Agent", userAgent, "Accept", "*/*") {
 		request += h.GetName() + ": " + h.GetValue() + "\r\n"
 	}
@@ -75,6 +75,19 @@ func (t *target) prepareHTTP(c *resourcev1.HealthCheck) {
 		t.expectedStatuses = []*resourcev1.StatusRange{{First: 200, Last: 399}}
 	}
 	t.expectedBody = []byte(c.GetExpectedBody())
+}
+
+// probeHost returns the Host header of b's probes.
+func probeHost(b *upstream.Backend) string { return cmp.Or(b.Spec().Check.GetHost(), b.Authority()) }
+
+// statusFailure describes an unexpected status. For a 4xx it names the probe's Host, which differs from the Host
+// of requests under preserve_host, and which applications such as Django validate.
+func statusFailure(b *upstream.Backend, status int, expected string) failure {
+	reason := fmt.Sprintf("status %d, expected %s", status, expected)
+	if status/100 == 4 {
+		reason += fmt.Sprintf(" (sent Host: %s; set health_check.host if the backend requires another)", probeHost(b))
+	}
+	return failure(reason)
 }
 
 // withDefaults returns headers, preceded by the name and value pairs in defaults that they do not override.
@@ -175,7 +188,7 @@ func (t *target) checkResponse(conn net.Conn) error {
 		return err
 	}
 	if !t.expects(status) {
-		return fmt.Errorf("status %d, expected %s", status, ranges(t.expectedStatuses))
+		return statusFailure(t.backend, status, ranges(t.expectedStatuses))
 	}
 	defer body.Close()
 	if len(t.expectedBody) > 0 {

@@ -130,7 +130,7 @@ func TestHTTPProbeChecksTheStatus(t *testing.T) {
 		{"/200", nil, ""},
 		{"/302", nil, ""},
 		{"/399", nil, ""},
-		{"/400", nil, "status 400, expected 200-399"},
+		{"/400", nil, "status 400, expected 200-399" + hostHint(s.Listener.Addr().String())},
 		{"/500", nil, "status 500, expected 200-399"},
 		{"/204", narrow, ""},
 		{"/401", narrow, ""},
@@ -140,6 +140,10 @@ func TestHTTPProbeChecksTheStatus(t *testing.T) {
 			t.Errorf("GET %s: %q, want %q", c.path, got, c.want)
 		}
 	}
+}
+
+func hostHint(host string) string {
+	return " (sent Host: " + host + "; set health_check.host if the backend requires another)"
 }
 
 func TestHTTPProbeChecksTheBody(t *testing.T) {

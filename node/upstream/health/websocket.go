@@ -41,7 +41,7 @@ func newWebSocketProbe(b *upstream.Backend, c *resourcev1.HealthCheck, timeout t
 	for _, h := range withDefaults(c.GetHeaders(), "User-Agent", userAgent) {
 		header.Set(h.GetName(), h.GetValue())
 	}
-	url := scheme + cmp.Or(c.GetHost(), b.Authority()) + cmp.Or(c.GetPath(), "/")
+	url := scheme + probeHost(b) + cmp.Or(c.GetPath(), "/")
 	return &webSocketProbe{backend: b, url: url, header: header, timeout: timeout}
 }
 
@@ -74,7 +74,7 @@ func (w *webSocketProbe) open(ctx context.Context, conn net.Conn) (*websocket.Co
 	case errors.Is(err, websocket.ErrBadHandshake) && response.StatusCode == http.StatusSwitchingProtocols:
 		return nil, failure("invalid response to the WebSocket handshake")
 	case errors.Is(err, websocket.ErrBadHandshake):
-		return nil, failure(fmt.Sprintf("status %d, expected 101", response.StatusCode))
+		return nil, statusFailure(w.backend, response.StatusCode, "101")
 	}
 	return nil, err
 }

@@ -72,7 +72,7 @@ func TestWebSocketProbeSendsTheConfiguredRequest(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { got <- r; w.WriteHeader(403) }))
 	defer s.Close()
 	address := s.Listener.Addr().String()
-	if reason := try(t, address, webSocketCheck(""), nil); reason != "status 403, expected 101" {
+	if reason := try(t, address, webSocketCheck(""), nil); reason != "status 403, expected 101"+hostHint(address) {
 		t.Error(reason)
 	}
 	r := <-got
@@ -122,9 +122,10 @@ func frames(bytes string) func(net.Conn, *bufio.Reader) {
 
 func TestWebSocketProbeOfUnusualBackends(t *testing.T) {
 	const pong = "\x8a\x07" + pingData
+	notFound := listen(t, responds("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"))
 	cases := map[string]struct{ address, want string }{
 		"no server":    {porttest.Closed(t).String(), "connection refused"},
-		"no WebSocket": {listen(t, responds("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")), "status 404, expected 101"},
+		"no WebSocket": {notFound, "status 404, expected 101" + hostHint(notFound)},
 		"redirect": {
 			listen(t, responds("HTTP/1.1 302 Found\r\nLocation: /\r\nContent-Length: 0\r\n\r\n")),
 			"status 302, expected 101",
