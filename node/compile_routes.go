@@ -44,6 +44,18 @@ func (p *pool) release() {
 	}
 }
 
+// backendsReplacedBy returns the pool's backends by address if check differs from their health check. p may be nil.
+func (p *pool) backendsReplacedBy(check *resourcev1.HealthCheck) map[string]*upstream.Backend {
+	if p == nil || len(p.backends) == 0 || proto.Equal(p.backends[0].Spec().Check, check) {
+		return nil
+	}
+	byAddress := make(map[string]*upstream.Backend, len(p.backends))
+	for _, b := range p.backends {
+		byAddress[b.Address()] = b
+	}
+	return byAddress
+}
+
 // backends yields the backends of all pools. A backend is yielded once for each pool entry that uses it.
 func (g *Generation) backends() iter.Seq[*upstream.Backend] {
 	return func(yield func(*upstream.Backend) bool) {
@@ -166,6 +178,7 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 	}
 	members := c.scratch.members[:0]
 	to.backends = make([]*upstream.Backend, 0, len(p.GetBackends()))
+	replaced := c.previous.pool(resource.Name).backendsReplacedBy(p.GetHealthCheck())
 	for _, b := range p.GetBackends() {
 		spec := specOf(b)
 		spec.Check, spec.HTTP2 = p.GetHealthCheck(), cmp.Or(b.GetHttp2(), p.GetHttp2())
@@ -175,7 +188,11 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 		} else if spec.Check.GetSsl() {
 			spec.CheckOnlyTLS = cmp.Or(p.GetTls(), new(resourcev1.BackendTls))
 		}
-		backend, err := c.registry.Acquire(spec)
+		var previous *upstream.Backend
+		if replaced != nil { // avoids formatting every address of a large bundle
+			previous = replaced[model.BackendAddress(b)]
+		}
+		backend, err := c.registry.AcquireSuccessor(spec, previous)
 		if err != nil {
 			c.refusals.addf(fieldRoutes, "pool %s, backend %s: %v", resource.Name, model.BackendAddress(b), err)
 			continue

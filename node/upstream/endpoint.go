@@ -89,8 +89,8 @@ func (l *endpointList) newTable() *balance.Rendezvous {
 }
 
 // apply updates the endpoints and the pools that use them. The caller of apply, and of the methods below, must
-// hold feed.mu.
-func (s *endpointSet) apply(l listing) {
+// hold feed.mu. from may be nil.
+func (s *endpointSet) apply(l listing, from *predecessor) {
 	old := s.list.Load()
 	var pace bundle.Pace
 	c := s.compare(old, l, &pace)
@@ -107,6 +107,7 @@ func (s *endpointSet) apply(l listing) {
 		// new endpoint to pass its health check would get all requests.
 		b.endpoint.unproven = kept > 0 && 2*kept >= len(old.backends)
 		b.endpoint.joined = s.version
+		from.handOver(b)
 		if len(old.backends) == 0 {
 			b.began.Store(s.parent.began.Load())
 		}

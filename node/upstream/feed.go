@@ -215,7 +215,7 @@ func (f *feed) update() {
 	changed, draining, inFlight := next != nil, 0, 0
 	for _, b := range f.backends {
 		if next != nil {
-			b.set.apply(f.list)
+			b.set.apply(f.list, nil)
 		}
 		changed = b.set.forgetIdle() || changed
 		for _, e := range b.set.list.Load().draining {
@@ -240,11 +240,11 @@ func (f *feed) update() {
 }
 
 // attach gives a new backend the current endpoints.
-func (f *feed) attach(b *Backend) {
+func (f *feed) attach(b *Backend, from *predecessor) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.backends = append(f.backends, b)
-	b.set.apply(f.list)
+	b.set.apply(f.list, from)
 	if len(b.set.list.Load().draining) > 0 {
 		f.later.schedule(minPause)
 	}

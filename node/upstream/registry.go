@@ -199,7 +199,11 @@ func (r *Registry) appendBackends(to []*Backend) []*Backend {
 // Acquire returns a reference to the backend described by s, which the caller must Release. Equal specs yield
 // the same backend across generations. Acquire does not block or resolve names. It retains the messages in s,
 // which must not be modified. The error is a *SpecError or ErrClosed.
-func (r *Registry) Acquire(s Spec) (*Backend, error) {
+func (r *Registry) Acquire(s Spec) (*Backend, error) { return r.AcquireSuccessor(s, nil) }
+
+// AcquireSuccessor is like Acquire, for a backend that replaces previous, which may be nil. If they differ only
+// in their health checks, a new backend and its endpoints start with the known health.
+func (r *Registry) AcquireSuccessor(s Spec, previous *Backend) (*Backend, error) {
 	s.Host = canonicalHost(s.Host)
 	id := identity{tls: digestOf(s.TLS), check: digestOf(s.Check), http2: s.HTTP2, proxyProtocol: s.ProxyProtocol, tcp: s.TCP}
 	if s.CheckOnlyTLS != nil {
@@ -225,9 +229,11 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	}
 	if fresh {
 		r.options.Logger.Debug("backend added", "backend", b.address)
+		from := predecessorOf(b, previous)
 		if b.set != nil {
-			b.set.feed.attach(b)
+			b.set.feed.attach(b, from)
 		} else {
+			from.handOver(b)
 			r.options.Added(b)
 		}
 	}

@@ -282,7 +282,8 @@ func (t *watchLoop) startOrStop(p *Prober, probing bool, now time.Time) {
 		t.thresholds, t.hasResult = newThresholds(t.target.check, t.state.verdict), false
 		t.thresholds.wasHealthy = t.thresholds.wasHealthy || t.wasHealthy
 		spread := min(t.interval, firstProbe)
-		if t.backend.Spec().TCP { // clients are waiting for the first verdict
+		// Clients are waiting for the first verdict, or for an edited check to end an inherited one.
+		if t.backend.Spec().TCP || t.state.verdict.State == upstream.Unhealthy && t.state.basis == Nothing {
 			spread = min(spread, time.Duration(1+p.watchCount())*time.Millisecond)
 		}
 		t.nextProbe = now.Add(p.random(spread))
