@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,10 +18,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pyserve/pyserve/cluster/dialer"
+	"github.com/pyserve/pyserve/cmd/internal/configsource"
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/upgrade"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/wire/batch"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -28,7 +31,7 @@ import (
 type nodeOptions struct {
 	controls                                        []string
 	tokenFile, name, dataDir, listen, admin, gossip string
-	config                                          configSource
+	config                                          configsource.Source
 	join                                            []string
 	accessLog, accessLogFormat, advertiseGossip     string
 	accessLogFields                                 []string
@@ -90,7 +93,7 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 				return err
 			}
 			o.token = os.Getenv("PYSERVE_JOIN_TOKEN")
-			if o.config.isSet() {
+			if o.config.IsSet() {
 				return runStandalone(cmd.Context(), o, logger)
 			}
 			if o.sources != (sourceOptions{}) {
@@ -109,10 +112,10 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 		"deregister the node as soon as it disconnects; requires the join token on every start")
 	o.addServingFlags(f)
 	o.sources.addFlags(f)
-	f.StringVar(&o.config.main, "config", "",
+	f.StringVar(&o.config.Main, "config", "",
 		"run standalone from this config file or directory, without a control node or gossip")
-	f.StringArrayVarP(&o.config.paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
-	o.config.registerVariables(f)
+	f.StringArrayVarP(&o.config.Paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
+	o.config.RegisterVariables(f)
 	return cmd
 }
 
@@ -204,22 +207,33 @@ func (o *nodeOptions) checkPorts() error {
 		if systemd.IsActivated(o.activated, address) {
 			continue
 		}
-		if err := checkPort("listen", address); err != nil {
+		if err := daemon.CheckPort("listen", address); err != nil {
 			return err
 		}
 	}
-	return checkPort("gossip", o.gossip)
+	return daemon.CheckPort("gossip", o.gossip)
 }
 
-func checkPort(flag, address string) error {
-	if address == "" {
+// checkListeners returns an error if the node cannot open a port of r, which may be nil.
+func (o nodeOptions) checkListeners(r *model.Resources) error {
+	if r == nil {
 		return nil
 	}
-	l, err := daemon.Listen(flag, address)
+	main, overrides, err := parseListen(o.listen)
 	if err != nil {
 		return err
 	}
-	return l.Close()
+	listeners := r.Listeners()
+	for _, name := range slices.Sorted(maps.Keys(listeners)) {
+		address := net.JoinHostPort(listeners[name].GetHost(), fmt.Sprint(listeners[name].GetPort()))
+		if address = cmp.Or(overrides[name], address); name == model.ListenerName {
+			address = cmp.Or(main, address)
+		}
+		if !systemd.IsActivated(o.activated, address) {
+			err = errors.Join(err, daemon.CheckPort("", address))
+		}
+	}
+	return err
 }
 
 func runNode(ctx context.Context, o nodeOptions, logger *slog.Logger) error {

@@ -2,25 +2,32 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
+	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/configsource"
+	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/cmd/internal/quickconfig"
+	"github.com/pyserve/pyserve/cmd/internal/run"
 )
 
 type runOptions struct {
 	node        nodeOptions
 	control     controlOptions
-	config      configSource
+	config      configsource.Source
 	quick       quickconfig.Options
 	dataDir     string
 	printConfig bool
@@ -49,11 +56,11 @@ machines can join.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 {
-				o.config.main = args[0]
+				o.config.Main = args[0]
 			}
 			err := o.run(cmd, *log)
 			switch {
-			case errors.Is(err, errInvalidConfig):
+			case errors.Is(err, configsource.ErrInvalid):
 				return negativeError{err}
 			case errors.Is(err, syscall.EADDRINUSE):
 				return fmt.Errorf("%w; stop the process that uses the port, or choose another port", err)
@@ -67,9 +74,9 @@ machines can join.`,
 	f.StringSliceVar(&o.quick.To, "to", nil, "backend for the preceding --from: HOST:PORT, unix:PATH or a URL")
 	f.StringVar(&o.quick.Email, "email", "", "contact address of the ACME account; used with --from")
 	f.BoolVar(&o.printConfig, "print-config", false, "print the config file that is equivalent to --from and --to, and exit")
-	f.StringVar(&o.config.main, "config", "", "config file or directory, if CONFIG is not given")
-	f.StringArrayVarP(&o.config.paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
-	o.config.registerVariables(f)
+	f.StringVar(&o.config.Main, "config", "", "config file or directory, if CONFIG is not given")
+	f.StringArrayVarP(&o.config.Paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
+	o.config.RegisterVariables(f)
 	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for certificates, keys and the history")
 	f.StringVar(&o.node.name, "name", "", "name of this machine in the cluster (default: the host name at the first start)")
 	o.node.addServingFlags(f)
@@ -96,13 +103,13 @@ func (o runOptions) run(cmd *cobra.Command, log logging.Options) error {
 	if err := o.validate(logger); err != nil {
 		return err
 	}
-	if o.quick.Dir = o.dataDir; !o.config.isSet() {
+	if o.quick.Dir = o.dataDir; !o.config.IsSet() {
 		c, err := quickconfig.New(o.quick, time.Now()) // unlike an invalid file, an invalid flag is always fatal
 		if err != nil {
 			return err
 		}
 		if o.printConfig {
-			printSelfSigned(cmd.ErrOrStderr(), c)
+			run.PrintSelfSigned(cmd.ErrOrStderr(), c)
 			_, err = cmd.OutOrStdout().Write(c.Data)
 			return err
 		}
@@ -116,7 +123,6 @@ func (o runOptions) run(cmd *cobra.Command, log logging.Options) error {
 		(admin == "localhost" || net.ParseIP(admin).IsLoopback())
 	host, _, _ := net.SplitHostPort(o.control.listen) // listening reports an error
 	o.control.raft = cmp.Or(o.control.raft, net.JoinHostPort(host, "7403"))
-	o.node.dataDir, o.control.dataDir = filepath.Join(o.dataDir, "node"), filepath.Join(o.dataDir, "control")
 	if !cmd.Flags().Changed("log-level") {
 		log.Level = "warn" // the components' progress would bury the few lines that matter
 	}
@@ -126,17 +132,83 @@ func (o runOptions) run(cmd *cobra.Command, log logging.Options) error {
 	}
 	out := logging.NewQueue(cmd.OutOrStdout()) // may be the same pipe as the log
 	defer out.Flush("")
-	p := &runProcess{options: o, out: out, logger: logger, components: components, failed: make(chan error, 1)}
-	return p.run(cmd.Context())
+	return o.serve(cmd.Context(), out, logger, components)
+}
+
+// serve runs the node and the control node until ctx is done. They log to components.
+func (o runOptions) serve(ctx context.Context, out io.Writer, logger, components *slog.Logger) error {
+	signals := newSignalHandler(logger)
+	options := run.Options{
+		DataDir: o.dataDir, Name: o.node.name, DefaultName: defaultName(), Config: o.config, Quick: o.quick,
+		ControlListen: o.control.listen, ControlAdmin: o.control.admin, ControlGossip: o.control.gossip,
+		OpenDashboard: o.control.dashboard == dashboardOpen, Pyservectl: pyservectl(),
+		Predecessor: o.node.predecessor, Out: out, Logger: logger, CheckListeners: o.node.checkListeners,
+	}
+	o.node.dataDir, o.control.dataDir = options.NodeDir(), options.ControlDir()
+	options.StartControl = func(ctx context.Context, name string, l run.ControlListeners) (*run.Control, error) {
+		return o.startControl(ctx, name, l, components)
+	}
+	var node *nodeProcess
+	options.StartNode = func(ctx context.Context, settings run.NodeOptions) (_ *run.Node, err error) {
+		if node, err = o.startNode(ctx, settings, components); err != nil {
+			return nil, err
+		}
+		return &run.Node{Node: node.node, Agent: node.handover.Agent}, nil
+	}
+
+	p, err := run.Start(ctx, options)
+	if stoppedDuringStart(ctx, err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	node.handover.Listeners = p.Listeners
+	node.onRelease.Add(p.Stop) // the new process opens the store next
+	upgrader := node.newUpgrader(ctx, o.node, logger)
+	signals.accessLog, signals.upgrade, signals.reload = node.accessLog, upgrader.Start, upgrader.WrapReload(p.Reload)
+	defer daemon.RunInBackground(signals.run)(ctx)
+
+	err = p.AwaitServing(ctx)
+	if err == nil {
+		systemd.NotifyReady(logger)
+		upgrader.Wait()
+	} else if stoppedDuringStart(ctx, err) {
+		err = nil
+	}
+	return errors.Join(err, node.stop(logger), p.Stop(ctx))
+}
+
+func (o runOptions) startNode(ctx context.Context, settings run.NodeOptions, logger *slog.Logger) (*nodeProcess, error) {
+	host, err := reachableAddress(settings.Control.IP)
+	if err != nil {
+		return nil, err
+	}
+	o.node.controls = []string{net.JoinHostPort(host, strconv.Itoa(settings.Control.Port))}
+	o.node.name, o.node.token, o.node.configFileError = settings.Name, settings.Token, settings.ConfigFileError
+	return startNode(ctx, o.node, logger)
+}
+
+func (o runOptions) startControl(
+	ctx context.Context, name string, l run.ControlListeners, logger *slog.Logger,
+) (*run.Control, error) {
+	o.control.name, o.control.withNode = name, true
+	o.control.listeners = controlListeners{grpc: l.GRPC, admin: l.Admin}
+	c, err := startControl(ctx, o.control, logger)
+	if err != nil {
+		return nil, err
+	}
+	return &run.Control{Control: c.control, Listeners: l, Failed: c.failed, Go: c.runUntilStop, Shutdown: c.stop}, nil
 }
 
 func (o runOptions) validate(logger *slog.Logger) error {
 	switch quick := len(o.quick.From)+len(o.quick.To) > 0; {
-	case quick && o.config.isSet():
+	case quick && o.config.IsSet():
 		return errors.New("--from and --to cannot be combined with a config file; --print-config converts them to one")
 	case !quick && o.printConfig:
 		return errors.New("--print-config requires --from and --to")
-	case !quick && !o.config.isSet():
+	case !quick && !o.config.IsSet():
 		return errors.New("nothing to serve: pass a config file, or flags such as --from :8080 --to 127.0.0.1:3000")
 	case !quick && o.quick.Email != "":
 		logger.Warn("--email has no effect with a config file: set ssl.acme.email")

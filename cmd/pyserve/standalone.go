@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/pyserve/pyserve/cmd/internal/configsource"
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
@@ -56,7 +57,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 
 // reloader returns a function that reloads the config file. If the file is invalid, the current config stays in
 // effect. Once ctx is done, the function skips the reload.
-func (p *nodeProcess) reloader(ctx context.Context, local *localDiscovery, file configSource, logger *slog.Logger) func() {
+func (p *nodeProcess) reloader(ctx context.Context, local *localDiscovery, file configsource.Source, logger *slog.Logger) func() {
 	revision := uint64(firstRevision)
 	return func() {
 		if ctx.Err() != nil {
@@ -80,7 +81,7 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 	resources, problems := c.Parse(c.ReadFile)
 	if resources == nil && starting {
 		if tolerated, warnings := c.Parse(c.ReadFile, config.AcceptedBefore); tolerated != nil {
-			logger.Warn("config loaded in compatibility mode; a reload will reject it", "error", problemsError(problems))
+			logger.Warn("config loaded in compatibility mode; a reload will reject it", "error", configsource.ProblemsError(problems))
 			resources, problems = tolerated, warnings
 		}
 	}
@@ -90,7 +91,7 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 		}
 	}
 	if resources == nil {
-		return nil, problemsError(problems)
+		return nil, configsource.ProblemsError(problems)
 	}
 	return resources, nil
 }
@@ -98,9 +99,9 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 const singleMachineACME = "to get certificates on a single machine, use `pyserve run FILE`"
 
 func (p *nodeProcess) serveFile(
-	ctx context.Context, local *localDiscovery, file configSource, revision uint64, logger *slog.Logger,
+	ctx context.Context, local *localDiscovery, file configsource.Source, revision uint64, logger *slog.Logger,
 ) error {
-	c, err := file.load()
+	c, err := file.Load()
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pyserve/pyserve/cmd/internal/configsource"
 	"github.com/pyserve/pyserve/config/model"
 )
 
@@ -31,7 +32,7 @@ func TestStartAndReloadAgree(t *testing.T) {
 		`{path: /logs-*, methods: [ALL]}`: "/logs-*",
 	} {
 		for _, starting := range []bool{true, false} {
-			resources, err := loadFile(configSource{main: writeRoutes(t, route)}, starting, slog.New(slog.DiscardHandler))
+			resources, err := loadFile(configsource.Source{Main: writeRoutes(t, route)}, starting, slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatalf("%s: %v", route, err)
 			}
@@ -46,19 +47,19 @@ func TestCompatibilityModeIsStartupOnly(t *testing.T) {
 	file := writeRoutes(t, "{path: /api/*, respond: {status: 404}}, {path: /api}") // two routes in 0.1.0, a conflict today
 	var log strings.Builder
 	logger := slog.New(slog.NewTextHandler(&log, nil))
-	if _, err := loadFile(configSource{main: file}, true, logger); err != nil {
+	if _, err := loadFile(configsource.Source{Main: file}, true, logger); err != nil {
 		t.Errorf("at the start: %v", err)
 	}
 	if got, want := log.String(), "compatibility mode"; !strings.Contains(got, want) {
 		t.Errorf("got the log %q, want %q in it", got, want)
 	}
-	if _, err := loadFile(configSource{main: file}, false, logger); err == nil {
+	if _, err := loadFile(configsource.Source{Main: file}, false, logger); err == nil {
 		t.Error("a reload accepts the file")
 	}
 }
 
-func loadFile(file configSource, starting bool, logger *slog.Logger) (*model.Resources, error) {
-	c, err := file.load()
+func loadFile(file configsource.Source, starting bool, logger *slog.Logger) (*model.Resources, error) {
+	c, err := file.Load()
 	if err != nil {
 		return nil, err
 	}

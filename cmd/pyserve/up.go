@@ -19,6 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/configsource"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
@@ -34,7 +35,7 @@ type upOptions struct {
 	allowFiles   []string
 	nodes, port  int
 	dataDir      string
-	config       configSource
+	config       configsource.Source
 	browser      bool
 	dataDirNamed bool
 }
@@ -62,7 +63,7 @@ and can be reused.`,
 				return err
 			}
 			if len(args) == 1 {
-				o.config.main = args[0]
+				o.config.Main = args[0]
 			}
 			o.dataDirNamed = cmd.Flags().Changed("data-dir")
 			o.browser = o.browser && output.IsTerminal(cmd.OutOrStdout())
@@ -78,7 +79,7 @@ and can be reused.`,
 	f.IntVar(&o.port, "port", 8080,
 		"port of the first node, incremented for each additional node; 0 selects free ports for all listeners")
 	f.StringSliceVar(&o.allowFiles, "allow-files", nil, allowFilesUsage)
-	o.config.registerVariables(cmd.Flags())
+	o.config.RegisterVariables(cmd.Flags())
 	return cmd
 }
 
@@ -167,10 +168,10 @@ func (u *up) start(ctx context.Context) error {
 
 // document returns the config file specified on the command line, or the demo config if there is none.
 func (u *up) document() (document []byte, files map[string][]byte, err error) {
-	if !u.options.config.isSet() {
+	if !u.options.config.IsSet() {
 		return u.startDemo()
 	}
-	c, err := u.options.config.loadValid() // before anything starts
+	c, err := u.options.config.LoadValid() // before anything starts
 	if err != nil {
 		return nil, nil, err
 	}
@@ -178,7 +179,7 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 	for _, p := range u.source.Problems {
 		u.warn(p)
 	}
-	return c.Data, c.files, nil
+	return c.Data, c.Files, nil
 }
 
 // dataDirMarker marks data directories created by pyserve up, so that it never uses a real control node's

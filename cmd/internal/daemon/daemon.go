@@ -25,6 +25,18 @@ func Listen(flag, address string) (net.Listener, error) {
 	return l, nil
 }
 
+// CheckPort returns the error of Listen, if any. It ignores an empty address.
+func CheckPort(flag, address string) error {
+	if address == "" {
+		return nil
+	}
+	l, err := Listen(flag, address)
+	if err != nil {
+		return err
+	}
+	return l.Close()
+}
+
 // rootCause strips the prefix "listen tcp 127.0.0.1:80: bind: " from a net error.
 func rootCause(err error) error {
 	for inner := errors.Unwrap(err); inner != nil; inner = errors.Unwrap(err) {

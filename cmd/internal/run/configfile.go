@@ -1,25 +1,23 @@
-package main
+package run
 
 import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/cmd/internal/configsource"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/upload"
@@ -43,7 +41,7 @@ const (
 
 // attempt is the result of applying the config file.
 type attempt struct {
-	Digest   string `json:"digest"`             // see [loadedConfig.digest]
+	Digest   string `json:"digest"`             // see [configsource.Config.Digest]
 	Error    string `json:"error,omitempty"`    // why the file was refused or rolled back
 	Revision uint64 `json:"revision,omitempty"` // the active revision after the error
 }
@@ -51,7 +49,7 @@ type attempt struct {
 // configFile applies the config of pyserve run. It uses the operator API with the admin context, as pyservectl
 // does, since the leader may be on another machine.
 type configFile struct {
-	options runOptions
+	options Options
 	logger  *slog.Logger
 	reloads chan struct{}
 	latest  atomic.Pointer[attempt]            // nil until the first attempt has a result or is rolling out
@@ -59,9 +57,9 @@ type configFile struct {
 	parsed  *model.Resources                   // the last valid config, or nil; owned by the attempt in progress
 }
 
-func newConfigFile(o runOptions, logger *slog.Logger) *configFile {
-	if !o.config.isSet() {
-		o.config.main = filepath.Join(o.dataDir, quickFile)
+func newConfigFile(o Options, logger *slog.Logger) *configFile {
+	if !o.Config.IsSet() {
+		o.Config.Main = filepath.Join(o.DataDir, quickFile)
 	}
 	return &configFile{options: o, logger: logger, reloads: make(chan struct{}, 1)}
 }
@@ -96,29 +94,19 @@ func (f *configFile) run(ctx context.Context, served func() *fleetv1.Release, do
 }
 
 // load reads and validates the config, after generating it if there is no file.
-func (f *configFile) load() (*loadedConfig, error) {
+func (f *configFile) load() (*configsource.Config, error) {
 	o := f.options
-	if len(o.quick.From) > 0 {
-		c, err := quickconfig.New(o.quick, time.Now())
+	if len(o.Quick.From) > 0 {
+		c, err := quickconfig.New(o.Quick, time.Now())
 		if err != nil {
 			return nil, err
 		}
-		if err := errors.Join(os.MkdirAll(o.dataDir, 0o700), datafile.WriteFile(o.config.main, c.Data)); err != nil {
-			return nil, fmt.Errorf("--data-dir %s is not writable: %w", o.dataDir, err)
+		if err := errors.Join(os.MkdirAll(o.DataDir, 0o700), datafile.WriteFile(o.Config.Main, c.Data)); err != nil {
+			return nil, fmt.Errorf("--data-dir %s is not writable: %w", o.DataDir, err)
 		}
 		f.quick.Store(c)
 	}
-	return o.config.loadValid()
-}
-
-// digest identifies the config's content, including its variables, secrets, files and sites.
-func (c *loadedConfig) digest() string {
-	h := sha256.New()
-	fmt.Fprintf(h, "%x", sha256.Sum256(c.Data))
-	for _, name := range slices.Sorted(maps.Keys(c.files)) {
-		fmt.Fprintf(h, "%q%x", name, sha256.Sum256(c.files[name]))
-	}
-	return fmt.Sprintf("%x", h.Sum(nil))
+	return o.Config.LoadValid()
 }
 
 // update applies the file if force is set or the file differs from the last attempt. It reports and returns the
@@ -129,8 +117,8 @@ func (f *configFile) update(ctx context.Context, served func() *fleetv1.Release,
 		// This is not an attempt: restoring the file must not undo a rollback.
 		return f.fail(attempt{Revision: served().GetRevision()}, err, served)
 	}
-	f.parsed = c.resources
-	next := attempt{Digest: c.digest()}
+	f.parsed = c.Resources
+	next := attempt{Digest: c.Digest()}
 	if last := f.lastAttempt(); !force && last.Digest == next.Digest && (last.Error == "" || served() != nil) {
 		f.logger.Debug("config file is unchanged since the last attempt")
 		if f.latest.Store(&last); f.problem(served()) != "" {
@@ -181,7 +169,7 @@ func (f *configFile) update(ctx context.Context, served func() *fleetv1.Release,
 	case outcome == operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE:
 		f.logger.Warn("config applied with problems", "revision", result.GetRevision(), "reason", result.GetReason())
 	case force || result.GetRevision() > 1:
-		f.logger.Info("config "+report.Outcomes[outcome], "file", f.options.config.String(), "revision", result.GetRevision())
+		f.logger.Info("config "+report.Outcomes[outcome], "file", f.options.Config.String(), "revision", result.GetRevision())
 	}
 	return nil
 }
@@ -192,14 +180,14 @@ func (f *configFile) fail(a attempt, err error, served func() *fleetv1.Release, 
 	f.latest.Store(&a)
 	if served() != nil { // otherwise the process exits with the error
 		f.logger.Error("config not applied; serving the stored config",
-			append([]any{"file", f.options.config.String(), "error", a.Error}, attributes...)...)
+			append([]any{"file", f.options.Config.String(), "error", a.Error}, attributes...)...)
 		systemd.NotifyStatus("Config not applied: "+a.Error, f.logger)
 	}
 	return err
 }
 
 func (f *configFile) attemptPath() string {
-	return filepath.Join(f.options.control.dataDir, attemptFile)
+	return filepath.Join(f.options.ControlDir(), attemptFile)
 }
 
 func (f *configFile) lastAttempt() (a attempt) {
@@ -215,7 +203,7 @@ func (f *configFile) lastAttempt() (a attempt) {
 
 func (f *configFile) record(a attempt) {
 	if f.latest.Store(&a); a.Error == "" {
-		systemd.NotifyStatus("Serving "+f.options.config.String(), f.logger)
+		systemd.NotifyStatus("Serving "+f.options.Config.String(), f.logger)
 	}
 	data, err := datafile.Encode(a, nil)
 	if err == nil {
@@ -228,21 +216,21 @@ func (f *configFile) record(a attempt) {
 
 // apply uploads and applies a config, and passes each event to emit until the result arrives.
 func (f *configFile) apply(
-	ctx context.Context, c *loadedConfig, emit func(*operatorv1.ApplyEvent),
+	ctx context.Context, c *configsource.Config, emit func(*operatorv1.ApplyEvent),
 ) (result *operatorv1.ApplyResult, err error) {
 	options := &operatorv1.ApplyOptions{Message: "pyserve run", Strategy: strategyOf(c.Data), RequestId: make([]byte, 16)}
 	rand.Read(options.RequestId) // never returns an error
 	for _, p := range c.Problems {
 		f.logger.Warn(p.String())
 	}
-	dialer := client.Dialer{ContextFile: filepath.Join(f.options.control.dataDir, control.AdminFile), Timeout: time.Minute}
+	dialer := client.Dialer{ContextFile: filepath.Join(f.options.ControlDir(), control.AdminFile), Timeout: time.Minute}
 	err = dialer.Retry(ctx, io.Discard, func(conn *client.Conn) error {
 		for name, dir := range c.Sites.All {
 			if err := upload.Site(ctx, conn.Sites(), name, dir, func() {}, io.Discard); err != nil {
 				return err
 			}
 		}
-		stream, err := upload.Config(ctx, conn, options, c.Data, c.files)
+		stream, err := upload.Config(ctx, conn, options, c.Data, c.Files)
 		if err != nil {
 			return err
 		}
@@ -270,19 +258,19 @@ func strategyOf(document []byte) operatorv1.RolloutStrategy {
 
 // overrideCommand returns the command that applies the file despite a refusal, from any directory.
 func (f *configFile) overrideCommand() string {
-	c := f.options.config
+	c := f.options.Config
 	words := []string{"pyservectl apply --yes"}
-	for _, path := range c.allPaths() {
-		if len(c.allPaths()) > 1 {
+	for _, path := range c.AllPaths() {
+		if len(c.AllPaths()) > 1 {
 			words = append(words, "-f")
 		}
 		words = append(words, shellPath(path))
 	}
-	for _, path := range nonEmpty(c.varFiles...) {
+	for _, path := range configsource.NonEmpty(c.VarFiles...) {
 		words = append(words, "--var-file", shellPath(path))
 	}
-	for _, assignment := range nonEmpty(c.vars...) {
+	for _, assignment := range configsource.NonEmpty(c.Vars...) {
 		words = append(words, "--var", shellWord(assignment))
 	}
-	return strings.Join(append(words, "--context", shellPath(filepath.Join(f.options.control.dataDir, control.AdminFile))), " ")
+	return strings.Join(append(words, "--context", shellPath(filepath.Join(f.options.ControlDir(), control.AdminFile))), " ")
 }

@@ -1,4 +1,4 @@
-package main
+package run
 
 import (
 	"context"
@@ -32,7 +32,7 @@ const (
 )
 
 // report prints the addresses once the node serves, and then each change of an ACME certificate, until ctx is done.
-func (p *runProcess) report(ctx context.Context, c *controlProcess) {
+func (p *Process) report(ctx context.Context, c *Control) {
 	for began := time.Now(); !p.serves() || p.file.latest.Load() == nil && time.Since(began) < applyWait; {
 		if backoff.Sleep(ctx, pollInterval) != nil {
 			return
@@ -40,23 +40,23 @@ func (p *runProcess) report(ctx context.Context, c *controlProcess) {
 	}
 	var b strings.Builder
 	b.WriteString("PyServe is running.\n\n")
-	_, served := p.node.handover.Agent.Served()
+	_, served := p.node.Agent.Served()
 	if resources, err := served.Decode(); err == nil { // the node has decoded it too
-		writeLines(&b, "  serving     ", urls(resources, p.node.node.Listeners()))
+		writeLines(&b, "  serving     ", urls(resources, p.node.Listeners()))
 	}
-	if p.options.control.dashboard == dashboardOpen {
-		fmt.Fprintf(&b, "  dashboard   http://%s/\n", c.adminAddress)
+	if p.options.OpenDashboard {
+		fmt.Fprintf(&b, "  dashboard   http://%s/\n", c.Listeners.Admin.Addr())
 	}
 	fmt.Fprintf(&b, "  status      %s status\n  reload      kill -HUP %d\n\n", p.pyservectl(), os.Getpid())
 	if quick := p.file.quick.Load(); quick != nil {
-		printSelfSigned(&b, quick)
+		PrintSelfSigned(&b, quick)
 	}
-	io.WriteString(p.out, b.String())
+	io.WriteString(p.options.Out, b.String())
 
 	printed := map[string]string{}
 	for {
-		changed, began := c.control.Leadership.Changed(), time.Now()
-		writeLines(p.out, "", certificateChanges(c.control.Certificates.List(), printed, p.pyservectl()))
+		changed, began := c.Leadership.Changed(), time.Now()
+		writeLines(p.options.Out, "", certificateChanges(c.Certificates.List(), printed, p.pyservectl()))
 		pause := max(reportPause*time.Since(began), 100*time.Millisecond)
 		select {
 		case <-changed:
@@ -132,7 +132,8 @@ func certificateChanges(rows []*operatorv1.CertificateSummary, printed map[strin
 	return lines
 }
 
-func printSelfSigned(out io.Writer, c *quickconfig.Config) {
+// PrintSelfSigned names the certificates that clients must trust.
+func PrintSelfSigned(out io.Writer, c *quickconfig.Config) {
 	for _, name := range slices.Sorted(maps.Keys(c.SelfSigned)) {
 		fmt.Fprintf(out, "certificate for %s: self-signed, since no public CA issues one; clients must trust %s\n",
 			name, c.SelfSigned[name])
@@ -140,14 +141,14 @@ func printSelfSigned(out io.Writer, c *quickconfig.Config) {
 }
 
 // pyservectl returns the command that manages this cluster from the working directory.
-func (p *runProcess) pyservectl() string {
-	context := filepath.Join(p.options.dataDir, "control", control.AdminFile)
+func (p *Process) pyservectl() string {
+	context := filepath.Join(p.options.ControlDir(), control.AdminFile)
 	home, _ := os.UserHomeDir()
 	_, err := os.Stat(filepath.Join(home, ".pyserve", control.AdminFile))
 	if context == filepath.Join("data", "control", control.AdminFile) && err != nil && os.Getenv("PYSERVE_CONTEXT") == "" {
-		return pyservectl()
+		return p.options.Pyservectl
 	}
-	return pyservectl() + " --context " + shellPath(context)
+	return p.options.Pyservectl + " --context " + shellPath(context)
 }
 
 // shellPath returns the absolute form of path, quoted for a shell if necessary.
