@@ -2,6 +2,7 @@ package control
 
 import (
 	"crypto/tls"
+	"net/http"
 	"path/filepath"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/pyserve/pyserve/control/apply/waves"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/acme"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/discovery"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
@@ -192,6 +194,7 @@ func (c *Control) certsOptions() certs.Options {
 	co := certs.Options{
 		Store: c.store, Fleet: c.fleet, Presence: c.presence, Revisions: c.Revisions, Journal: c.Journal,
 		Standby: c.Standby.Active, Members: o.Members, Version: o.Version, Logger: o.Logger, Now: o.Now,
+		Cloudflare: dnsrecords.NewCloudflareAPI(http.DefaultTransport),
 	}
 	if o.DNSHook != nil { // a nil *Hook would be a non-nil Provider
 		co.DNSHook = o.DNSHook

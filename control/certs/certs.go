@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"time"
 
 	"github.com/pyserve/pyserve/config"
@@ -36,6 +35,8 @@ type Options struct {
 	Standby func() bool
 	// DNSHook runs the --dns-hook program. It is nil if unset.
 	DNSHook dnsrecords.Provider
+	// Cloudflare is the client that all Cloudflare providers share.
+	Cloudflare *dnsrecords.CloudflareAPI
 	// Version is sent to CAs in the User-Agent header.
 	Version string
 	Logger  *slog.Logger
@@ -58,7 +59,7 @@ var dnsProviders = map[string]func(Options, model.DNSProvider) (dnsrecords.Provi
 		if err != nil {
 			return nil, fmt.Errorf("stored token_file for Cloudflare %w", err)
 		}
-		return dnsrecords.NewCloudflare(token, http.DefaultTransport), nil
+		return o.Cloudflare.Provider(token), nil
 	},
 	"rfc2136": func(o Options, p model.DNSProvider) (dnsrecords.Provider, error) {
 		key, err := config.ParseTSIGKey(o.Revisions.Secret(p.SecretSHA256))

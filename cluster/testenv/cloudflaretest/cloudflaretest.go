@@ -34,6 +34,7 @@ type Record struct {
 	Name    string `json:"name"`
 	Content string `json:"content"`
 	TTL     int    `json:"ttl"`
+	Proxied bool   `json:"proxied"`
 }
 
 // API is a running fake. It listens on loopback, with a certificate for api.cloudflare.com.
@@ -87,7 +88,11 @@ func (a *API) Records() (lines []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, r := range a.records {
-		lines = append(lines, fmt.Sprintf("%s %d %s %s", r.Name, r.TTL, r.Type, r.Content))
+		line := fmt.Sprintf("%s %d %s %s", r.Name, r.TTL, r.Type, r.Content)
+		if r.Proxied {
+			line += " proxied"
+		}
+		lines = append(lines, line)
 	}
 	slices.Sort(lines)
 	return lines
@@ -131,18 +136,13 @@ func (a *API) endpoint(handle func(*http.Request) (any, *failure)) http.HandlerF
 	}
 }
 
-func (a *API) listZones(r *http.Request) (any, *failure) {
-	if r.FormValue("name") != Zone {
-		return []any{}, nil
-	}
+func (a *API) listZones(*http.Request) (any, *failure) {
 	return []any{map[string]string{"id": "z1", "name": Zone}}, nil
 }
 
 func (a *API) list(r *http.Request) (any, *failure) {
 	return slices.DeleteFunc(append([]Record{}, a.records...), func(record Record) bool {
-		exact := r.FormValue("content.exact")
-		return record.Name != r.FormValue("name") || record.Type != r.FormValue("type") ||
-			exact != "" && record.Content != exact || !strings.Contains(record.Content, r.FormValue("content.contains"))
+		return record.Name != r.FormValue("name")
 	}), nil
 }
 

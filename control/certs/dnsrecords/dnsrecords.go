@@ -1,9 +1,10 @@
 // Package dnsrecords updates DNS records through RFC 2136 dynamic updates, Cloudflare's API or the operator's
-// hook program. It keeps no state and starts no goroutine that outlives a call.
+// hook program. It stores nothing and starts no goroutine that outlives a call.
 package dnsrecords
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -21,6 +22,9 @@ type Provider interface {
 	// sets in earlier.
 	Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error
 }
+
+// ErrNoZone is returned for a name that is in none of the provider's zones.
+var ErrNoZone = errors.New("no zone of the DNS provider contains the name")
 
 // Family is an address record type.
 type Family string
