@@ -21,6 +21,10 @@ const (
 	ChallengeDNS  = "dns-01"
 )
 
+// PrecheckHost is the host of the challenge with which the leader checks that a name points to the cluster. No
+// certificate can have an underscore, and nodes serve this challenge for every host.
+const PrecheckHost = "_precheck"
+
 // DefaultHostsInterval is the default of ssl.acme.hosts_interval.
 const DefaultHostsInterval = time.Minute
 

@@ -5,6 +5,7 @@ package challenge
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -19,6 +20,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // Supported challenge types.
@@ -120,7 +123,7 @@ func (s *Set) Config(hello *tls.ClientHelloInfo) *tls.Config {
 	if o == nil || len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != Protocol {
 		return nil
 	}
-	return o.handshake[strings.ToLower(hello.ServerName)].config
+	return cmp.Or(o.handshake[strings.ToLower(hello.ServerName)].config, o.handshake[model.PrecheckHost].config)
 }
 
 // identifier is the OID of the acmeIdentifier extension (RFC 8737 section 6.1).

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func TestOnlyKnownTokensHaveAResponse(t *testing.T) {
@@ -77,6 +79,26 @@ func TestHandshakeHasTheCertificateOfTheHost(t *testing.T) {
 	before := config("b.example.com", Protocol)
 	if err := s.Replace(open); err != nil || config("a.example.com", Protocol) != made || config("b.example.com", Protocol) == before {
 		t.Errorf("the certificate of an open challenge was made again, or a new one was not: %v", err)
+	}
+}
+
+func TestPrecheckIsServedForEveryHostWithoutAChallenge(t *testing.T) {
+	var s Set
+	if err := s.Replace([]Challenge{
+		{Type: TLSALPN01, Host: "a.example.com", KeyAuthorization: "a"},
+		{Type: TLSALPN01, Host: model.PrecheckHost, KeyAuthorization: "check"},
+	}); err != nil {
+		t.Fatal(err)
+	}
+	for host, want := range map[string]string{"a.example.com": "a.example.com", "b.example.com": model.PrecheckHost} {
+		config := s.Config(&tls.ClientHelloInfo{ServerName: host, SupportedProtos: []string{Protocol}})
+		leaf, err := x509.ParseCertificate(config.Certificates[0].Certificate[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := leaf.DNSNames[0]; got != want {
+			t.Errorf("%s gets the certificate for %s, want %s", host, got, want)
+		}
 	}
 }
 

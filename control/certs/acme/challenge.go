@@ -10,6 +10,7 @@ import (
 	rfc8555 "github.com/mholt/acmez/v3/acme"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -167,11 +168,15 @@ func (j *job) withdrawChallenge(ctx context.Context) error {
 		return nil
 	}
 	if provider := j.settings.DNS.Provider; provider != nil {
-		if err := provider.Cleanup(ctx, m.GetRecordName(), m.GetRecordValue()); err != nil {
-			j.options.Logger.Warn("cannot remove challenge TXT record; the leftover record is harmless",
-				"record", m.GetRecordName(), "error", err)
-		}
+		j.cleanupRecord(ctx, provider, m.GetRecordName(), m.GetRecordValue())
 	}
 	m.RecordName, m.RecordValue = "", ""
 	return j.saveProgress(ctx)
+}
+
+func (e *Engine) cleanupRecord(ctx context.Context, provider dnsrecords.Provider, name, value string) {
+	if err := provider.Cleanup(ctx, name, value); err != nil {
+		e.options.Logger.Warn("cannot remove challenge TXT record; the leftover record is harmless",
+			"record", name, "error", err)
+	}
 }

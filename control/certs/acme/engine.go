@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
+	"github.com/pyserve/pyserve/control/longlock"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
@@ -26,6 +27,8 @@ type Engine struct {
 	wake      chan struct{} // capacity 1
 
 	tokenMu sync.Mutex // serializes creating the pre-check token
+	// recordCheckMu serializes dns-01 pre-checks, which would otherwise queue ahead of orders at the DNS provider.
+	recordCheckMu longlock.Mutex
 
 	mu           sync.Mutex // guards the fields below and the values of names
 	clients      map[CA]*caClient

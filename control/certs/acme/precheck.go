@@ -5,21 +5,20 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
-	"net/netip"
+	"os/exec"
 	"slices"
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 const (
-	// checkName is the name of the challenge entry that holds the pre-check token. No certificate can have an
-	// underscore, and nodes serve a token for every host.
-	checkName = "_precheck"
+	// checkName is the name of the challenge entry that holds the pre-check token.
+	checkName = model.PrecheckHost
 	// checkTimeout bounds the lookup and the requests of one pre-check.
 	checkTimeout = 15 * time.Second
 	// fetchTimeout bounds the request to one address.
@@ -61,12 +60,13 @@ func (e *Engine) expireCheck(name string) {
 	e.names[name].check = checkState{}
 }
 
-// runCheck checks that a listed name points to the cluster, and records the outcome.
+// runCheck checks that the CA could validate a listed name, and records the outcome.
 func (e *Engine) runCheck(ctx context.Context, name string, _ need, settings Settings) {
-	token, err := e.checkToken(ctx)
-	if err == nil {
-		err = e.precheck(ctx, name, settings.DNS.Resolver, token)
+	check := e.checkAddresses
+	if settings.Challenge == DNS01 {
+		check = e.checkRecord
 	}
+	err := check(ctx, name, settings)
 	if ctx.Err() != nil {
 		return
 	}
@@ -87,12 +87,12 @@ func (e *Engine) runCheck(ctx context.Context, name string, _ need, settings Set
 
 // checkToken returns the challenge that pre-checks fetch, once the nodes have it. All names share it, so that a
 // check writes nothing to the store.
-func (e *Engine) checkToken(ctx context.Context) (*fleetv1.Challenge, error) {
+func (e *Engine) checkToken(ctx context.Context, kind string) (*fleetv1.Challenge, error) {
 	e.tokenMu.Lock()
 	stored, m := e.entry(ChallengePrefix+checkName), &fleetv1.Challenge{}
 	found, err := stored.read(m)
-	if !found {
-		m = &fleetv1.Challenge{Host: checkName, Type: HTTP01, Token: rand.Text(), KeyAuthorization: rand.Text()}
+	if !found || m.GetType() != kind {
+		m = &fleetv1.Challenge{Host: checkName, Type: kind, Token: rand.Text(), KeyAuthorization: rand.Text()}
 		err = stored.write(ctx, m)
 	}
 	e.tokenMu.Unlock()
@@ -105,83 +105,66 @@ func (e *Engine) checkToken(ctx context.Context) (*fleetv1.Challenge, error) {
 	return m, nil
 }
 
-// precheck returns nil if each of a name's addresses is a node's public address or serves the token. Like Let's
-// Encrypt, it falls back from an unreachable IPv6 address.
+// checkRecord returns an error if a name's dns-01 record is outside the DNS provider's zones. Only an attempt
+// reveals the zones of a hook. Other failures of the provider pass, so that the order reports them.
+func (e *Engine) checkRecord(ctx context.Context, name string, settings Settings) error {
+	r := resolver{settings.DNS, e.options.dns}
+	if r.Provider == nil {
+		return nil
+	}
+	record, err := r.recordName(ctx, "_acme-challenge."+name)
+	if err != nil {
+		return err
+	}
+
+	e.recordCheckMu.Lock()
+	defer e.recordCheckMu.Unlock()
+	value := rand.Text()
+	err = r.Provider.Present(ctx, record, value)
+	if errors.Is(err, dnsrecords.ErrNoZone) || errors.As(err, new(*exec.ExitError)) {
+		return err
+	}
+	if err == nil {
+		e.cleanupRecord(ctx, r.Provider, record, value)
+	}
+	return nil
+}
+
+// checkAddresses returns nil if each of a name's addresses is a node's public address or serves the token. Like
+// Let's Encrypt, it falls back from an unreachable IPv6 address.
 //
 // Customers control the addresses, which may be internal, so the error does not say how a request failed.
-func (e *Engine) precheck(ctx context.Context, name, resolver string, token *fleetv1.Challenge) error {
+func (e *Engine) checkAddresses(ctx context.Context, name string, settings Settings) error {
+	p := &prober{network: e.options.hosts, resolver: settings.DNS.Resolver, userAgent: e.options.UserAgent}
+	kind, port, probe := HTTP01, 80, p.fetchToken
+	if settings.Challenge == TLSALPN01 {
+		kind, port, probe = TLSALPN01, 443, p.handshake
+	}
+	var err error
+	if p.token, err = e.checkToken(ctx, kind); err != nil {
+		return err
+	}
+	if e.options.PublicAddresses != nil {
+		p.nodes = e.options.PublicAddresses()
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	addresses, err := e.options.hosts.lookup(ctx, resolver, name)
+	addresses, err := p.lookup(ctx, name)
 	if failure, ok := errors.AsType[*net.DNSError](err); ok && failure.IsNotFound || err == nil && len(addresses) == 0 {
 		return errors.New("it has no A or AAAA record")
 	} else if err != nil {
 		return errors.New("its DNS lookup failed")
 	}
-	var nodes []netip.Addr
-	if e.options.PublicAddresses != nil {
-		nodes = e.options.PublicAddresses()
-	}
+
 	for i, a := range addresses {
-		addresses[i] = a.Unmap()
-	}
-	slices.SortFunc(addresses, netip.Addr.Compare) // IPv4 first
-	for i, a := range addresses {
-		if slices.Contains(nodes, a) {
+		if slices.Contains(p.nodes, a) {
 			continue
 		}
-		if served, err := e.fetchToken(ctx, name, a, token); !served && (err == nil || a.Is4() || i == 0) {
-			return fmt.Errorf("port 80 of %s does not reach a node", a)
+		served, err := probe(ctx, name, a)
+		if !served && (err == nil || a.Is4() || i == 0) {
+			return fmt.Errorf("port %d of %s does not reach a node", port, a)
 		}
 	}
 	return nil
-}
-
-// fetchToken reports whether an address serves the token. It returns an error if there is no response. It follows
-// no redirect, and does not contact link-local addresses, such as those of metadata services.
-func (e *Engine) fetchToken(ctx context.Context, name string, a netip.Addr, token *fleetv1.Challenge) (bool, error) {
-	if !a.IsGlobalUnicast() && !a.IsLoopback() {
-		return false, nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
-	defer cancel()
-	url := "http://" + netip.AddrPortFrom(a, 80).String() + "/.well-known/acme-challenge/" + token.GetToken()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return false, err
-	}
-	request.Host = name
-	request.Header.Set("User-Agent", e.options.UserAgent)
-	response, err := e.options.hosts.RoundTrip(request)
-	if err != nil {
-		return false, err
-	}
-	defer response.Body.Close()
-	want := token.GetKeyAuthorization()
-	body, err := io.ReadAll(io.LimitReader(response.Body, int64(len(want))+1))
-	return err == nil && response.StatusCode == http.StatusOK && string(body) == want, nil
-}
-
-// hostNetwork resolves and contacts listed names. Tests replace it.
-type hostNetwork interface {
-	// lookup resolves a name through resolver (host:port), or through the system's resolver if that is empty.
-	lookup(ctx context.Context, resolver, name string) ([]netip.Addr, error)
-	http.RoundTripper
-}
-
-func (systemNetwork) lookup(ctx context.Context, resolver, name string) ([]netip.Addr, error) {
-	r := &net.Resolver{PreferGo: true}
-	if resolver != "" {
-		r.Dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, network, resolver)
-		}
-	}
-	return r.LookupNetIP(ctx, "ip", name+".") // the dot bypasses the search domains
-}
-
-// RoundTrip sends a request directly, on its own connection.
-func (systemNetwork) RoundTrip(r *http.Request) (*http.Response, error) {
-	t := &http.Transport{DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10}
-	defer t.CloseIdleConnections() // cancels a pending dial
-	return t.RoundTrip(r)
 }

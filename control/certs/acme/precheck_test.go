@@ -2,11 +2,14 @@ package acme
 
 import (
 	"context"
+	"crypto/sha256"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -23,13 +27,15 @@ const (
 	atBalancer  = "192.0.2.2" // reaches a node
 	atStranger  = "10.0.0.3"  // responds to everything with the request's path
 	atStranger6 = "2001:db8::3"
-	atRedirect  = "192.0.2.4" // redirects to atBalancer
+	atRedirect  = "192.0.2.4" // redirects to fakeHosts.location
+	atOldNode   = "192.0.2.5" // reaches a node of 0.4.0
 	atNothing   = "192.0.2.99"
 )
 
 // fakeHosts is a hostNetwork without sockets.
 type fakeHosts struct {
-	f *fixture
+	f        *fixture
+	location string // PATH stands for the request's path
 
 	mu        sync.Mutex          // guards the fields below
 	records   map[string][]string // other names resolve to atBalancer
@@ -63,19 +69,32 @@ func (h *fakeHosts) RoundTrip(r *http.Request) (*http.Response, error) {
 	h.mu.Unlock()
 	switch r.URL.Hostname() {
 	case atBalancer:
-		c := &fleetv1.Challenge{}
-		(&entry{stored: h.f.store.Get(ChallengePrefix + checkName)}).read(c)
-		if r.URL.Port() == "80" && r.URL.Path == "/.well-known/acme-challenge/"+c.GetToken() {
-			return respond(r, 200, "text/plain", strings.NewReader(c.GetKeyAuthorization())), nil
+		if c := h.challenge(); c.GetType() == HTTP01 && strings.HasSuffix(r.URL.Path, "/acme-challenge/"+c.GetToken()) {
+			return respond(r, 200, "text/plain", strings.NewReader(c.GetKeyAuthorization()+"\n")), nil
 		}
 		return nil, errors.New("wrong token")
 	case atStranger, atStranger6:
 		return respond(r, 200, "text/plain", strings.NewReader(r.URL.Path)), nil
 	case atRedirect:
-		return respond(r, 302, "text/plain", http.NoBody, "Location", "http://"+atBalancer+r.URL.Path), nil
+		return respond(r, 302, "text/plain", http.NoBody, "Location", strings.Replace(h.location, "PATH", r.URL.Path, 1)), nil
 	}
 	<-r.Context().Done()
 	return nil, r.Context().Err()
+}
+
+func (h *fakeHosts) challenge() *fleetv1.Challenge {
+	c := &fleetv1.Challenge{}
+	(&entry{stored: h.f.store.Get(ChallengePrefix + checkName)}).read(c)
+	return c
+}
+
+func (h *fakeHosts) handshake(_ context.Context, address netip.AddrPort, serverName string) (*x509.Certificate, error) {
+	at := address.Addr().String()
+	if c := h.challenge(); c.GetType() == TLSALPN01 && (at == atBalancer || at == atOldNode && serverName == checkName) {
+		digest := sha256.Sum256([]byte(c.GetKeyAuthorization()))
+		return &x509.Certificate{Raw: digest[:]}, nil
+	}
+	return &x509.Certificate{}, nil
 }
 
 // withList returns a fixture whose list has names. Call it in a bubble.
@@ -124,7 +143,6 @@ func TestPrecheck(t *testing.T) {
 		{[]string{atNode, atStranger6}, unreached(atStranger6)},
 		{[]string{atBalancer, atNothing}, unreached(atNothing)},
 		{[]string{atStranger}, unreached(atStranger)},
-		{[]string{atRedirect}, unreached(atRedirect)},
 		{[]string{metadata}, unreached(metadata)},
 	} {
 		testenv.Bubble(t, func(t *testing.T) {
@@ -146,6 +164,100 @@ func TestPrecheck(t *testing.T) {
 				t.Errorf("contacted the link-local address %s", metadata)
 			}
 		})
+	}
+}
+
+// wantCheck runs the engine, and checks whether it orders a certificate for shop.
+func wantCheck(t *testing.T, f *fixture, about string, pass bool) {
+	t.Helper()
+	e, stop := f.run()
+	defer stop()
+	advance(30 * time.Second)
+	if got := stateOf(e, shop); got.Waiting == pass {
+		t.Errorf("%s: got %+v, want the check to pass: %v", about, got, pass)
+	}
+}
+
+func TestPrecheckFollowsRedirects(t *testing.T) {
+	for location, pass := range map[string]bool{
+		"https://lb.example.netPATH":          true,
+		"http://lb.example.net:443/movedPATH": true,
+		"https://node.example.netPATH":        true,
+		"https://lb.example.net:8443PATH":     false,
+		"ftp://lb.example.netPATH":            false,
+		"http://" + atBalancer + "PATH":       false,
+		"http://internal.example.net/restart": false,
+		"http://link-local.example.netPATH":   false,
+		"PATH":                                false, // a loop
+	} {
+		testenv.Bubble(t, func(t *testing.T) {
+			const linkLocal = "169.254.0.1"
+			f, hosts := withList(t, newFakeCA(), shop)
+			hosts.location = location
+			hosts.point(shop, atRedirect)
+			hosts.point("node.example.net", atNode)
+			hosts.point("internal.example.net", atStranger)
+			hosts.point("link-local.example.net", linkLocal)
+			wantCheck(t, f, location, pass)
+			if slices.Contains(hosts.contacted, atStranger) || slices.Contains(hosts.contacted, linkLocal) {
+				t.Errorf("%s: contacted an internal address: %q", location, hosts.contacted)
+			}
+		})
+	}
+}
+
+func TestPrecheckOfTLSALPN(t *testing.T) {
+	for address, pass := range map[string]bool{atBalancer: true, atOldNode: true, atNode: true, atStranger: false} {
+		testenv.Bubble(t, func(t *testing.T) {
+			f, hosts := withList(t, newFakeCA(), shop)
+			hosts.point(shop, address)
+			f.change(func(s *Settings) { s.Challenge = TLSALPN01 })
+			wantCheck(t, f, address, pass)
+		})
+	}
+}
+
+// fakeProvider fails with err, and otherwise counts its TXT records.
+type fakeProvider struct {
+	dnsrecords.Provider
+	err     error
+	records int
+}
+
+func (p *fakeProvider) Present(context.Context, string, string) error {
+	if p.err == nil {
+		p.records++
+	}
+	return p.err
+}
+
+func (p *fakeProvider) Cleanup(context.Context, string, string) error {
+	p.records--
+	return nil
+}
+
+func TestPrecheckOfDNS(t *testing.T) {
+	for _, c := range []struct {
+		about, zone string
+		err         error
+		pass        bool
+	}{
+		{"a name in the zone", "example.com", nil, true},
+		{"a name outside the zone", "example.net", nil, false},
+		{"no zone at the provider", "", dnsrecords.ErrNoZone, false},
+		{"a hook that refuses", "", &exec.ExitError{}, false},
+		{"an outage, which the order reports", "", errors.New("status 503"), true},
+	} {
+		e := New(offline(t, nil).options)
+		e.options.dns = fakeDNS{systemResolver: {}}
+		provider := &fakeProvider{err: c.err}
+		err := e.checkRecord(t.Context(), "shop.example.com", Settings{DNS: DNSSettings{Provider: provider, Zone: c.zone}})
+		if pass := err == nil; pass != c.pass {
+			t.Errorf("%s: passed = %v, want %v", c.about, pass, c.pass)
+		}
+		if provider.records != 0 {
+			t.Errorf("%s: %d records are left", c.about, provider.records)
+		}
 	}
 }
 
