@@ -359,7 +359,7 @@ func (r *fileReader) warnDates(file option[string], certificate *x509.Certificat
 	case r.now.Before(certificate.NotBefore):
 		r.Warnf(file.At, "the certificate in %s is not valid before %s: clients will reject it",
 			quote(file.Value), certificate.NotBefore.UTC().Format("2006-01-02 15:04 UTC"))
-	case model.ExpiresSoon(certificate.NotAfter, r.now):
+	case model.ExpiresSoon(certificate, r.now):
 		r.Warnf(file.At, "the certificate in %s expires on %s: renew it",
 			quote(file.Value), certificate.NotAfter.UTC().Format(time.DateOnly))
 	}

@@ -61,6 +61,7 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 	s.NodeSites, s.ControlSites = map[string][]*sitev1.MissingSite{}, map[string][]*sitev1.MissingSite{}
 	s.IsLeader = c.Leadership.IsLeader()
 	s.Standby = c.Standby.Reason()
+	s.HostsURLFailure = c.Issuer.ListFailure()
 	s.ControlGossip = map[string]string{}
 	for _, server := range append(c.store.Replica.OtherServers(), c.announcer.Record()) {
 		s.ControlGossip[server.Name] = server.GossipAddress

@@ -38,6 +38,8 @@ var metrics = []metric{
 
 	{"certificate_expiry_timestamp_seconds", gauge, []string{"name", "source"},
 		"Certificate expiry as a Unix timestamp, for the 100 that expire first. source: file or acme.", certificateExpiries},
+	{"certificate_lifetime_seconds", gauge, []string{"name", "source"},
+		"Length of the validity period of the same certificates.", certificateLifetimes},
 
 	{"logins_total", counter, []string{"route", "result"},
 		"Logins with auth.oidc. result: success, forbidden, invalid_callback, denied, code_rejected, " +

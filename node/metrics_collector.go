@@ -244,11 +244,19 @@ func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 // reported.
 const maxExpiries = 100
 
-// certificateExpiries adds the certificate expiry metric series, labeled with each certificate's first name. If
-// certificates share a label, the earliest expiry wins.
 func certificateExpiries(s *snapshot, add addSeries) {
+	addCertificates(s, add, func(leaf *x509.Certificate) int64 { return leaf.NotAfter.Unix() })
+}
+
+func certificateLifetimes(s *snapshot, add addSeries) {
+	addCertificates(s, add, func(leaf *x509.Certificate) int64 { return leaf.NotAfter.Unix() - leaf.NotBefore.Unix() })
+}
+
+// addCertificates adds a series for each certificate, labeled with its first name. If certificates share a label,
+// the earliest expiry wins.
+func addCertificates(s *snapshot, add addSeries, value func(*x509.Certificate) int64) {
 	type series struct{ name, source string }
-	ends := make(map[series]int64)
+	leaves := make(map[series]*x509.Certificate)
 	for leaf, source := range s.node.Certificates() {
 		names := model.CertificateNames(leaf)
 		if len(names) == 0 && len(leaf.IPAddresses) > 0 {
@@ -257,15 +265,17 @@ func certificateExpiries(s *snapshot, add addSeries) {
 		if len(names) == 0 {
 			continue
 		}
-		key, end := series{names[0], source}, leaf.NotAfter.Unix()
-		if known, ok := ends[key]; !ok || end < known {
-			ends[key] = end
+		key := series{names[0], source}
+		if known := leaves[key]; known == nil || leaf.NotAfter.Before(known.NotAfter) {
+			leaves[key] = leaf
 		}
 	}
-	first := slices.SortedFunc(maps.Keys(ends), func(a, b series) int {
-		return cmp.Or(cmp.Compare(ends[a], ends[b]), strings.Compare(a.name, b.name), strings.Compare(a.source, b.source))
+
+	first := slices.SortedFunc(maps.Keys(leaves), func(a, b series) int {
+		return cmp.Or(leaves[a].NotAfter.Compare(leaves[b].NotAfter),
+			strings.Compare(a.name, b.name), strings.Compare(a.source, b.source))
 	})
 	for _, key := range first[:min(len(first), maxExpiries)] {
-		add(float64(ends[key]), key.name, key.source)
+		add(float64(value(leaves[key])), key.name, key.source)
 	}
 }

@@ -14,11 +14,15 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// warnBeforeExpiry is the remaining validity at which renewal warnings start.
+// warnBeforeExpiry is the longest remaining validity at which renewal warnings start.
 const warnBeforeExpiry = 21 * 24 * time.Hour
 
-// ExpiresSoon reports whether a certificate that expires at end is due for renewal.
-func ExpiresSoon(end, now time.Time) bool { return end.Sub(now) < warnBeforeExpiry }
+// ExpiresSoon reports whether a certificate's renewal is overdue. ACME clients renew when a third of the lifetime
+// is left, so a short-lived certificate is overdue only in its last quarter.
+func ExpiresSoon(leaf *x509.Certificate, now time.Time) bool {
+	lifetime := leaf.NotAfter.Sub(leaf.NotBefore)
+	return leaf.NotAfter.Sub(now) < min(warnBeforeExpiry, lifetime/4)
+}
 
 // ParseLeaf returns the first certificate of a PEM chain, or nil if it is malformed.
 func ParseLeaf(chain []byte) *x509.Certificate {
@@ -84,7 +88,7 @@ func SummarizeCertificate(leaf *x509.Certificate, source string, now time.Time) 
 	case now.Before(leaf.NotBefore):
 		row.State = string(operatorv1.CertificatePending)
 		row.Reason = "not valid before " + leaf.NotBefore.UTC().Format(time.RFC3339)
-	case source == CertificateFromFile && ExpiresSoon(leaf.NotAfter, now):
+	case source == CertificateFromFile && ExpiresSoon(leaf, now):
 		row.State = string(operatorv1.CertificateExpiring)
 	}
 	state := row.CertificateState()

@@ -35,7 +35,12 @@ type hostList struct {
 	complete bool
 	// problem describes what was wrong with the last response. It quotes neither the URL nor the response.
 	problem string
+	// failed reports whether the last response was unusable as a whole.
+	failed bool
 }
+
+// errEmptyList is the result of a list without entries.
+var errEmptyList = errors.New("the list is empty")
 
 // refresh fetches the list. After a failure, the result has the names of l. certifiable reports whether the CA may
 // certify a name.
@@ -48,6 +53,7 @@ func (l hostList) refresh(ctx context.Context, url string, certifiable func(stri
 		}
 	}
 	l.problem = err.Error() + "; the known names are kept"
+	l.failed = len(l.names) > 0 || !errors.Is(err, errEmptyList) // a new service has no customers yet
 	return l
 }
 
@@ -129,6 +135,8 @@ func parseList(body []byte, certifiable func(string) bool) (l hostList, err erro
 	l.complete = invalid < len(l.names)
 	slices.Sort(l.names)
 	switch l.names = slices.Compact(l.names); {
+	case len(l.names) == 0 && invalid == 0:
+		return hostList{}, errEmptyList
 	case len(l.names) == 0:
 		return hostList{}, errors.New("the list has no valid name")
 	case len(l.names) > maxListedNames:

@@ -20,16 +20,16 @@ var isPublic = (&model.Resources{ACME: &resourcev1.Acme{Directory: model.LetsEnc
 func TestParseList(t *testing.T) {
 	two := []string{"a.example.com", "xn--bcher-kva.example.org"}
 	for body, want := range map[string]hostList{
-		"a.example.com\nxn--bcher-kva.example.org":                                             {two, true, ""},
-		"\uFEFF# domains\r\n\r\n BÜCHER.example.org. # new\r\nA.Example.com.\r\na.example.com": {two, true, ""},
-		"\uFEFF\n[\"bücher.example.org\", \" A.example.com.\"]\n":                              {two, true, ""},
-		"\xff\xfea\x00.\x00d\x00e\x00":                                                         {[]string{"a.de"}, true, ""},
+		"a.example.com\nxn--bcher-kva.example.org":                                             {two, true, "", false},
+		"\uFEFF# domains\r\n\r\n BÜCHER.example.org. # new\r\nA.Example.com.\r\na.example.com": {two, true, "", false},
+		"\uFEFF\n[\"bücher.example.org\", \" A.example.com.\"]\n":                              {two, true, "", false},
+		"\xff\xfea\x00.\x00d\x00e\x00":                                                         {[]string{"a.de"}, true, "", false},
 		`["a.example.com", 7, "bücher.example.org"]`: {
-			two, true, "element 2 is not a valid public host name (1 skipped)"},
+			two, true, "element 2 is not a valid public host name (1 skipped)", false},
 		"a.example.com\n\n*.example.com\nbücher.example.org": {
-			two, true, "line 3 is not a valid public host name (1 skipped)"},
+			two, true, "line 3 is not a valid public host name (1 skipped)", false},
 		"Fatal error in\nindex.php\non line 3": {
-			[]string{"index.php"}, false, "line 1 is not a valid public host name (2 skipped)"},
+			[]string{"index.php"}, false, "line 1 is not a valid public host name (2 skipped)", false},
 	} {
 		if got, err := parseList([]byte(body), isPublic); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%q: got %+v, %v; want %+v", body, got, err, want)
@@ -98,19 +98,22 @@ func TestRefreshKeepsTheListAfterFailures(t *testing.T) {
 	}
 
 	good := hostList{problem: "down"}.refresh(t.Context(), url("/moved"), isPublic)
-	if want := (hostList{[]string{"a.example.com"}, true, ""}); !reflect.DeepEqual(good, want) {
+	if want := (hostList{[]string{"a.example.com"}, true, "", false}); !reflect.DeepEqual(good, want) {
 		t.Fatalf("got %+v, want %+v", good, want)
+	}
+	if first := new(hostList).refresh(t.Context(), url("/empty"), isPublic); first.failed {
+		t.Errorf("a list that has always been empty counts as a failure: %s", first.problem)
 	}
 	for path, problem := range map[string]string{
 		"/missing": "status 404",
 		"/loop":    "status 302",
 		"/cut":     "the response is malformed or incomplete",
 		"/garbage": "the response is malformed or incomplete",
-		"/empty":   "the list has no valid name",
+		"/empty":   "the list is empty",
 		"/large":   "the list is too large (limit 4 MiB)",
 		"/many":    "the list has too many names: 8001 (limit 8000)",
 	} {
-		want := hostList{good.names, true, problem + "; the known names are kept"}
+		want := hostList{good.names, true, problem + "; the known names are kept", true}
 		if got := good.refresh(t.Context(), url(path), isPublic); !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v, want %+v", path, got, want)
 		}

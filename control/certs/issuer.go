@@ -160,6 +160,14 @@ func (i *Issuer) Note() string {
 	return ""
 }
 
+// ListFailure returns why the last response from ssl.acme.hosts_url was unusable, or "" if it was used.
+func (i *Issuer) ListFailure() string {
+	if l := i.list.Load(); l != nil && l.failed {
+		return l.problem
+	}
+	return ""
+}
+
 // settings returns the active revision's settings. It returns false if they are unknown, in which case no
 // certificate may be removed.
 func (i *Issuer) settings() (acme.Settings, bool) {

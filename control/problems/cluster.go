@@ -117,6 +117,19 @@ func (u *update) checkCertificates() {
 	}
 }
 
+// hostsURLDelay allows for a restart of the list's server.
+const hostsURLDelay = 20 * time.Second
+
+func (u *update) checkHostsURL() {
+	if u.HostsURLFailure == "" {
+		return
+	}
+	u.addAfter(hostsURLDelay, &Finding{
+		Kind: HostsURLFailing, Severity: Warning, Title: "New customer domains get no certificate",
+		Detail: "ssl.acme.hosts_url: " + u.HostsURLFailure,
+	})
+}
+
 func (u *update) checkNodes() {
 	if u.Status == nil {
 		return

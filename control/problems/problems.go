@@ -43,6 +43,7 @@ const (
 	Replication       = "replication"
 	RestoredCopy      = "restored_copy"
 	Certificate       = "certificate"
+	HostsURLFailing   = "hosts_url_failing"
 	RouteDown         = "route_down"
 	RouteFailing      = "route_failing"
 	LoginFailing      = "login_failing"
@@ -79,7 +80,7 @@ var problemKinds = map[string][]string{
 	UnmatchedRequests: {Critical}, Maintenance: {Warning}, DiscoveryStale: {Warning}, Gossip: {Warning},
 	SiteFilesMissing: {Critical}, SiteNotReplicated: {Warning}, ConfigFile: {Warning}, CheckFailed: {Warning},
 	Rollout: {Critical}, QuorumAtRisk: {Warning}, Replication: {Warning}, RestoredCopy: {Warning},
-	LoginFailing: {Critical}, LockedOut: {Critical}, NodeOutdated: {Warning},
+	LoginFailing: {Critical}, LockedOut: {Critical}, NodeOutdated: {Warning}, HostsURLFailing: {Warning},
 }
 
 // listings has the command that lists all subjects of a kind, if it is not "get routes".
@@ -119,6 +120,8 @@ type State struct {
 	Logins []*fleetv1.Login
 	// Standby is why a restored cluster leaves the original alone, or "".
 	Standby string
+	// HostsURLFailure is why the last response from ssl.acme.hosts_url was unusable, or "".
+	HostsURLFailure string
 	// Failed holds the errors of the inputs that could not be read, by the kind of problem that they would reveal.
 	Failed map[string]error
 
@@ -185,6 +188,7 @@ func (m *Monitor) Update(s *State) []*Finding {
 	u.checkQuorum()
 	u.checkStandby()
 	u.checkCertificates()
+	u.checkHostsURL()
 	u.checkCRLs()
 	u.checkLogins()
 	u.checkRoutes()

@@ -441,3 +441,16 @@ func TestQuorumAtRisk(t *testing.T) {
 		}
 	}
 }
+
+func TestHostsURLFailing(t *testing.T) {
+	s := newSimulation(t)
+	s.HostsURLFailure = "status 401"
+	s.run(10)
+	s.want()
+	s.run(20)
+	s.want("hosts_url_failing")
+
+	s.HostsURLFailure = ""
+	s.run(1)
+	s.want()
+}

@@ -77,11 +77,15 @@ groups:
           summary: Control {{ $labels.instance }} cannot write to its disk.
           runbook: Free space on the disk of its --data-dir. Control needs no restart.
 
-      # Certificates from an authority are renewed after two thirds of their lifetime. Those that are valid for a few days only are
-      # always close to their end, but never five days old.
+      # A file is overdue in its last 21 days or the last quarter of its lifetime, whichever is shorter. Nodes before 0.5.0
+      # report no lifetime. ACME certificates that are valid for a few days are always close to expiry, but never five days old.
       - alert: PyServeCertificateExpires
         expr: |
-          min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source="file"}) - time() < 14 * 86400
+          min by (cluster, name) (
+            pyserve_certificate_expiry_timestamp_seconds{source="file"} - time() < clamp_max(pyserve_certificate_lifetime_seconds / 4, 21 * 86400)
+            or
+            pyserve_certificate_expiry_timestamp_seconds{source="file"} - time() < 14 * 86400 unless pyserve_certificate_lifetime_seconds
+          )
           or
           min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source="acme"}) - time() < 10 * 86400
             and min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source="acme"})
@@ -91,6 +95,14 @@ groups:
         annotations:
           summary: The certificate for {{ $labels.name }} expires in {{ $value | humanizeDuration }}.
           runbook: Run `pyservectl get certificates`. Replace a certificate from a file and apply the config again; for others it shows why the renewal fails.
+
+      - alert: PyServeHostsURLFails
+        expr: pyserve_control_problems{kind="hosts_url_failing"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The list of customer domains cannot be fetched, so new names get no certificate.
+          runbook: Run `pyservectl status`, which shows the cause. Repair the server of ssl.acme.hosts_url, or its credentials.
 
       - alert: PyServeNodeFull
         expr: pyserve_client_connections_free < 0.1 * pyserve_client_connections_limit

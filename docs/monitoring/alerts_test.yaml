@@ -140,3 +140,12 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: 'ALERTS{alertname="PyServeMemoryBudget", alertstate="firing", instance="n1", severity="warning", use="encoders"}', value: 1}
+
+  - name: the list of customer domains fails
+    interval: 1m
+    input_series:
+      - {series: 'pyserve_control_problems{instance="c1", kind="hosts_url_failing", severity="warning"}', values: "1x60"}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PyServeHostsURLFails", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: "{}", value: 1}]

@@ -20,3 +20,21 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="PyServeCertificateExpires", alertstate="firing", name="file.example", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PyServeCertificateExpires", alertstate="firing", name="acme.example", severity="warning"}', value: 1}
+
+  - name: files with the remaining and total days in their names
+    interval: 2m
+    input_series:
+      - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="5-of-6.example", source="file"}', values: "432000x60"}
+      - {series: 'pyserve_certificate_lifetime_seconds{instance="n1", name="5-of-6.example", source="file"}', values: "518400x60"}
+      - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="1-of-6.example", source="file"}', values: "86400x60"}
+      - {series: 'pyserve_certificate_lifetime_seconds{instance="n1", name="1-of-6.example", source="file"}', values: "518400x60"}
+      - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="20-of-365.example", source="file"}', values: "1728000x60"}
+      - {series: 'pyserve_certificate_lifetime_seconds{instance="n1", name="20-of-365.example", source="file"}', values: "31536000x60"}
+      - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="22-of-365.example", source="file"}', values: "1900800x60"}
+      - {series: 'pyserve_certificate_lifetime_seconds{instance="n1", name="22-of-365.example", source="file"}', values: "31536000x60"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 1h
+        exp_samples:
+          - {labels: 'ALERTS{alertname="PyServeCertificateExpires", alertstate="firing", name="1-of-6.example", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="PyServeCertificateExpires", alertstate="firing", name="20-of-365.example", severity="warning"}', value: 1}

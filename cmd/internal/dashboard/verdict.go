@@ -70,6 +70,7 @@ var presentation = map[string]struct{ page, parameter, label string }{
 	problems.NoConfig:          {"revisions", "", ""},
 	problems.Rollout:           {"revisions", "", ""},
 	problems.Certificate:       {"certificates", "q", ""},
+	problems.HostsURLFailing:   {"certificates", "", ""},
 	problems.DiscoveryStale:    {"backends", "q", ""},
 	problems.UnmatchedRequests: {"revisions", "", "unmatched"},
 	problems.RouteDown:         {"route", "name", "down"},
