@@ -146,7 +146,7 @@ func (r *reader) clusterName(v value) (string, bool) {
 // team and max_removed_percent.
 func (d *documentSettings) guards() model.Guards {
 	g := model.Guards{Cluster: d.cluster.Value, ClusterLine: int(d.cluster.At.Line), Team: d.team.Value,
-		TeamLine: int(d.team.At.Line)}
+		TeamLine: int(d.team.At.Line), Strategy: d.server.rollout.Value.strategy.Or("")}
 	if limit := d.server.rollout.Value.maxRemovedPercent; limit.IsSet() {
 		g.MaxRemovedPercent = &limit.Value
 	}

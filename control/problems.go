@@ -66,11 +66,15 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 	for _, server := range append(c.store.Replica.OtherServers(), c.announcer.Record()) {
 		s.ControlGossip[server.Name] = server.GossipAddress
 	}
+	s.ConfigFileNotices = map[string]string{}
 	s.ConfigFiles, s.Unreachable = map[string]string{}, map[string][]string{}
 	for _, n := range c.fleet.Nodes() {
 		s.Unreachable[n.Name] = n.Status.GetUnreachable()
 		if reason := n.Status.GetConfigFileError(); n.Connected && reason != "" {
 			s.ConfigFiles[n.Name] = reason
+		}
+		if notice := n.Status.GetConfigFileNotice(); n.Connected && notice != "" {
+			s.ConfigFileNotices[n.Name] = notice
 		}
 		if n.Connected {
 			s.Logins = append(s.Logins, n.Status.GetLogins()...)

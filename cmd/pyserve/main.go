@@ -39,6 +39,9 @@ const (
 // negativeError is a negative result, as opposed to a failure to run.
 type negativeError struct{ error }
 
+// errReported is a negative result whose reason the command has printed.
+var errReported = errors.New("negative result")
+
 func main() {
 	version = release.Version(version)
 	// Make writes to a closed log pipe fail instead of killing the process.
@@ -53,6 +56,10 @@ func main() {
 	root.SetErr(logging.Stderr)
 	err := root.ExecuteContext(ctx)
 	stop()
+	if errors.Is(err, errReported) {
+		logging.Stderr.Flush("")
+		os.Exit(exitNegative)
+	}
 	if err != nil {
 		code := exitFailure
 		if errors.As(err, new(negativeError)) {
@@ -127,7 +134,7 @@ uppercase, with _ for -. For example, PYSERVE_DATA_DIR sets --data-dir.`,
 	root.PersistentFlags().StringVar(&logs.Format, "log-format", "text", "log format: text or json")
 	root.PersistentFlags().StringVar(&logs.Level, "log-level", "info", "minimum log level: debug, info, warn or error")
 	root.AddCommand(newRunCommand(logs), newUpCommand(logs), newControlCommand(logs), newNodeCommand(logs),
-		newVersionCommand(), manual.NewCommand())
+		newReloadCommand(), newVersionCommand(), manual.NewCommand())
 	arguments.Check(root)
 	paths.Guard(root)
 	return root

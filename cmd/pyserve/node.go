@@ -25,7 +25,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon/upgrade"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/wire/batch"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 type nodeOptions struct {
@@ -49,8 +48,8 @@ type nodeOptions struct {
 	ownPort func(listener string) string
 	// token is the join token from the environment or from pyserve up or run.
 	token string
-	// configFileError returns why the config file of pyserve run is not applied. It is nil for other commands.
-	configFileError func(served *fleetv1.Release) string
+	// configFile is [agent.Options.ConfigFile]. Only pyserve run sets it.
+	configFile func() (problem, notice string)
 	// predecessor is the process that this one replaces, or nil.
 	predecessor *upgrade.Predecessor
 	// activated holds the listeners passed in by systemd socket activation.

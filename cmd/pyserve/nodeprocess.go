@@ -194,7 +194,7 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 		},
 		Gossip: m.address, OnIdentity: m.updateIdentity, Peers: m.servingPeers, Logger: logger,
 		ControlAlive: m.controlAlive, Unreachable: m.unreachable,
-		Docker: p.docker, ConfigFileError: o.configFileError,
+		Docker: p.docker, ConfigFile: o.configFile,
 	})
 }
 

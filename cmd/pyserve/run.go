@@ -41,9 +41,9 @@ func newRunCommand(log *logging.Options) *cobra.Command {
 		Long: `Run a control node and a node in one process. They serve CONFIG, or the routes of --from and --to.
 Certificates and the history are kept in --data-dir. pyservectl needs no flags in the same directory.
 
-SIGHUP applies CONFIG again, with the strategy safe unless the file names another. At startup, the
-file is applied only if it, or a file or variable that it reads, has changed since the last attempt.
-If it is invalid, the stored config keeps serving; without a stored config, the exit code is 1.
+"pyserve reload" or SIGHUP applies CONFIG again, with the strategy safe unless the file names another.
+At startup, the file is applied if it, or a file or variable that it reads, has changed since the last
+attempt. If it is invalid, the stored config keeps serving; without a stored config, the exit code is 1.
 
 SIGUSR2 upgrades the process in place, without closing a port. With --control-listen, other
 machines can join.`,
@@ -60,7 +60,7 @@ machines can join.`,
 			}
 			err := o.run(cmd, *log)
 			switch {
-			case errors.Is(err, configsource.ErrInvalid):
+			case errors.As(err, new(*configsource.InvalidError)):
 				return negativeError{err}
 			case errors.Is(err, syscall.EADDRINUSE):
 				return fmt.Errorf("%w; stop the process that uses the port, or choose another port", err)
@@ -103,7 +103,8 @@ func (o runOptions) run(cmd *cobra.Command, log logging.Options) error {
 	if err := o.validate(logger); err != nil {
 		return err
 	}
-	if o.quick.Dir = o.dataDir; !o.config.IsSet() {
+	o.quick.Dir, o.quick.Editable = o.dataDir, o.printConfig
+	if !o.config.IsSet() {
 		c, err := quickconfig.New(o.quick, time.Now()) // unlike an invalid file, an invalid flag is always fatal
 		if err != nil {
 			return err
@@ -153,7 +154,7 @@ func (o runOptions) serve(ctx context.Context, out io.Writer, logger, components
 		if node, err = o.startNode(ctx, settings, components); err != nil {
 			return nil, err
 		}
-		return &run.Node{Node: node.node, Agent: node.handover.Agent}, nil
+		return &run.Node{Node: node.node, Agent: node.handover.Agent, AccessLog: node.accessLog}, nil
 	}
 
 	p, err := run.Start(ctx, options)
@@ -186,7 +187,7 @@ func (o runOptions) startNode(ctx context.Context, settings run.NodeOptions, log
 		return nil, err
 	}
 	o.node.controls = []string{net.JoinHostPort(host, strconv.Itoa(settings.Control.Port))}
-	o.node.name, o.node.token, o.node.configFileError = settings.Name, settings.Token, settings.ConfigFileError
+	o.node.name, o.node.token, o.node.configFile = settings.Name, settings.Token, settings.ConfigFile
 	return startNode(ctx, o.node, logger)
 }
 

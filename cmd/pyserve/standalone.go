@@ -81,7 +81,7 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 	resources, problems := c.Parse(c.ReadFile)
 	if resources == nil && starting {
 		if tolerated, warnings := c.Parse(c.ReadFile, config.AcceptedBefore); tolerated != nil {
-			logger.Warn("config loaded in compatibility mode; a reload will reject it", "error", configsource.ProblemsError(problems))
+			logger.Warn("config loaded in compatibility mode; a reload will reject it", "error", &configsource.InvalidError{Problems: problems})
 			resources, problems = tolerated, warnings
 		}
 	}
@@ -91,7 +91,7 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 		}
 	}
 	if resources == nil {
-		return nil, configsource.ProblemsError(problems)
+		return nil, &configsource.InvalidError{Problems: problems}
 	}
 	return resources, nil
 }

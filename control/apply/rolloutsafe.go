@@ -74,7 +74,7 @@ func (op *operation) checkHarm(
 		op.warn(harm + "; accepted with --yes")
 	} else if harm != "" {
 		result := op.refused(harm + "; if that is intended, use --yes")
-		result.PredictedHarm = true
+		result.PredictedHarm, result.BackendUnreachable = true, prediction.OnlyUnreachable()
 		return result, nil
 	}
 	p.accepted = prediction.Accepted()

@@ -199,6 +199,12 @@ func (u *update) checkConfigFiles() {
 			Detail: u.ConfigFiles[name],
 		})
 	}
+	for _, name := range slices.Sorted(maps.Keys(u.ConfigFileNotices)) {
+		u.add(&Finding{
+			Kind: ConfigFile, Subject: name, Severity: Info, Notice: true,
+			Title: "The config file on " + name + " is not what is serving", Detail: u.ConfigFileNotices[name],
+		})
+	}
 }
 
 // checkSites reports the nodes and control nodes that lack files of needed sites.

@@ -35,8 +35,8 @@ const (
 
 var severities = []string{Critical, Warning, Info}
 
-// Kinds of problems. RouteFailing, LockedOut, UnmatchedRequests, Gossip, SiteNotReplicated and Rollout
-// can also be notices.
+// Kinds of problems. RouteFailing, LockedOut, UnmatchedRequests, Gossip, SiteNotReplicated, ConfigFile
+// and Rollout can also be notices.
 const (
 	NoLeader          = "no_leader"
 	QuorumAtRisk      = "quorum_at_risk"
@@ -110,6 +110,8 @@ type State struct {
 	NodeSites, ControlSites map[string][]*sitev1.MissingSite
 	// ConfigFiles holds the reason why pyserve run has not applied its file, by connected node.
 	ConfigFiles map[string]string
+	// ConfigFileNotices holds how that file differs from the active config, if no attempt has failed.
+	ConfigFileNotices map[string]string
 	// Unreachable holds the gossip addresses that each connected node cannot reach. ControlGossip holds the
 	// gossip address of each control node.
 	Unreachable   map[string][]string

@@ -65,8 +65,9 @@ type Options struct {
 	Gossip func() string
 	// Unreachable optionally returns, for status reports, the gossip addresses that do not respond.
 	Unreachable func() []string
-	// ConfigFileError optionally returns, for status reports, why this process's config file is not applied.
-	ConfigFileError func(served *fleetv1.Release) string
+	// ConfigFile optionally returns, for status reports, why this process's config file is not applied, or else
+	// how it differs from the active config.
+	ConfigFile func() (problem, notice string)
 	// OnIdentity, if non-nil, is called when a stream opens and when a new voucher or new gossip or release keys
 	// arrive. It returns an error if it could not apply the keys.
 	OnIdentity func(*Identity) error
@@ -96,8 +97,8 @@ type Options struct {
 }
 
 // Agent connects a node to the control plane. A single goroutine calls Boot, then Run or RunDegraded. Other
-// goroutines may call only Stopping, Control, Controls, Served, MayFetch, PeerIdentity, PeerFetches and
-// StaleEndpoints.
+// goroutines may call only Stopping, Control, Controls, Served, MayFetch, PeerIdentity, PeerFetches,
+// ReportStatus and StaleEndpoints.
 type Agent struct {
 	options   Options
 	identity  atomic.Pointer[Identity]
@@ -108,6 +109,7 @@ type Agent struct {
 	sites     siteKeeper
 	connected atomic.Bool            // whether disconnectedSince is zero
 	control   atomic.Pointer[string] // address of the connected control node, or nil
+	statusDue chan struct{}          // see ReportStatus
 
 	// mu is held while the node is modified: for each stream event, and while a peer's bundle is activated.
 	// It guards the fields below except loggedErrors, which is owned by Run's goroutine.
@@ -169,6 +171,7 @@ func New(o Options) (*Agent, error) {
 	rand.Read(boot)
 	a := &Agent{options: o, bootID: cmp.Or(o.BootID, hex.EncodeToString(boot)), loggedErrors: map[string]string{}}
 	a.sites.store, a.sites.collect = o.Sites, make(chan struct{}, 1)
+	a.statusDue = make(chan struct{}, 1)
 	a.foreignAt = map[string]time.Time{}
 	a.issued.version = &fleetv1.IssuedVersion{}
 	a.endpoints.lists, a.endpoints.version = map[string]*endpointlist.List{}, &fleetv1.EndpointVersion{}
@@ -222,6 +225,14 @@ func (a *Agent) gossipControls() []string {
 		return nil
 	}
 	return validAddresses(a.options.GossipControls())
+}
+
+// ReportStatus sends a status report ahead of the next periodic report. It does not block.
+func (a *Agent) ReportStatus() {
+	select {
+	case a.statusDue <- struct{}{}:
+	default:
+	}
 }
 
 // Stopping records that shutdown was requested, so that the exit does not count as a crash of the active

@@ -152,6 +152,8 @@ func (s *session) run(ctx context.Context) error {
 			}
 		case <-s.agent.options.Docker.Changed():
 			act = func() error { return s.sendStatus(false) }
+		case <-s.agent.statusDue:
+			act = func() error { return s.sendStatus(false) }
 		case <-s.download.finished():
 			act = func() error {
 				then := s.download.then

@@ -47,8 +47,9 @@ func (s *session) sendStatus(scan bool) error {
 		m.Unreachable = s.agent.options.Unreachable()
 	}
 	m.HasPeers = s.agent.options.Peers != nil && len(s.agent.options.Peers()) > 0
-	if s.agent.options.ConfigFileError != nil {
-		m.ConfigFileError = sanitize(s.agent.options.ConfigFileError(m.GetApplied()))
+	if s.agent.options.ConfigFile != nil {
+		problem, notice := s.agent.options.ConfigFile()
+		m.ConfigFileError, m.ConfigFileNotice = sanitize(problem), sanitize(notice)
 	}
 	if !scan && s.reported != nil {
 		return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}})

@@ -3,7 +3,6 @@ package configsource
 
 import (
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -53,7 +52,8 @@ func (c Source) Load() (*source.Config, error) {
 	if team, line := config.TeamOf(loaded.Data); team != "" {
 		message := "the config belongs to team " + team + ": apply it to a cluster with pyservectl apply, " +
 			"or remove this key to serve it alone"
-		return nil, ProblemsError([]source.Problem{loaded.Locate(config.Problem{Line: line, Path: "team", Message: message})})
+		problem := loaded.Locate(config.Problem{Line: line, Path: "team", Message: message})
+		return nil, &InvalidError{[]source.Problem{problem}}
 	}
 	return loaded, nil
 }
@@ -80,7 +80,7 @@ func (c Source) LoadValid() (*Config, error) {
 		return data, err
 	})
 	if resources == nil {
-		return nil, ProblemsError(problems)
+		return nil, &InvalidError{problems}
 	}
 	return &Config{loaded, files, resources}, nil
 }
@@ -95,16 +95,16 @@ func (c *Config) Digest() string {
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// ErrInvalid is wrapped by the error for an invalid config.
-var ErrInvalid = errors.New("invalid config")
+// InvalidError is the error for an invalid config.
+type InvalidError struct{ Problems []source.Problem }
 
-// ProblemsError returns an error that lists the problems, without the warnings.
-func ProblemsError(problems []source.Problem) error {
-	var lines []string
-	for _, p := range problems {
+// Error lists the problems, without the warnings.
+func (e *InvalidError) Error() string {
+	lines := []string{"invalid config:"}
+	for _, p := range e.Problems {
 		if !p.Warning {
 			lines = append(lines, p.String())
 		}
 	}
-	return fmt.Errorf("%w:\n%s", ErrInvalid, strings.Join(lines, "\n"))
+	return strings.Join(lines, "\n")
 }

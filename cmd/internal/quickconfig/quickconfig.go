@@ -5,12 +5,14 @@ package quickconfig
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
 	"net"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +30,8 @@ type Options struct {
 	From, To []string // pairs
 	Email    string
 	Dir      string // the data directory
+	// Editable selects the config of --print-config, which has defaults for further routes and for later changes.
+	Editable bool
 }
 
 // Config is a generated config.
@@ -44,6 +48,8 @@ type document struct {
 		HTTPPort  int               `yaml:"http_port,omitempty"`
 		Listeners []listener        `yaml:"listeners,omitempty"`
 		Timeouts  map[string]string `yaml:"timeouts,flow"`
+		Rollout   map[string]string `yaml:"rollout,omitempty,flow"`
+		Defaults  map[string]bool   `yaml:"defaults,omitempty"`
 		Routes    []*route          `yaml:"reverse_proxy"`
 	} `yaml:"server"`
 	SSL struct {
@@ -64,7 +70,7 @@ type route struct {
 	Path         string   `yaml:"path"`
 	Hosts        []string `yaml:"hosts,omitempty,flow"`
 	Listeners    []string `yaml:"listeners,omitempty,flow"`
-	PreserveHost bool     `yaml:"preserve_host,omitempty"`
+	PreserveHost *bool    `yaml:"preserve_host,omitempty"`
 	Backends     []string `yaml:"backends,flow"`
 }
 
@@ -140,6 +146,9 @@ func New(o Options, now time.Time) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.Editable {
+		d.addDefaults(addresses)
+	}
 	d.addRoutes(addresses, o.To, names)
 	c := &Config{SelfSigned: map[string]string{}}
 	for _, a := range addresses {
@@ -182,13 +191,25 @@ func (d *document) addListeners(addresses []address) (map[int]string, error) {
 	return names, nil
 }
 
+// addDefaults makes pyservectl apply as careful as a reload, and makes a second route for a name pass the Host
+// header and the path as other proxies do.
+func (d *document) addDefaults(addresses []address) {
+	d.Server.Rollout = map[string]string{"strategy": model.RolloutSafe}
+	if slices.ContainsFunc(addresses, func(a address) bool { return a.host != "" }) {
+		d.Server.Defaults = map[string]bool{"preserve_host": true, "strip_path": false}
+	}
+}
+
 // addRoutes adds a route for each distinct address. Repeating an address adds backends to its route.
 func (d *document) addRoutes(addresses []address, backends []string, listeners map[int]string) {
 	routes := map[address]*route{}
 	for i, a := range addresses {
 		r := routes[a]
 		if r == nil {
-			r = &route{Path: "/", Hosts: strings.Fields(a.host), Listeners: strings.Fields(listeners[a.Port]), PreserveHost: a.host != ""}
+			r = &route{Path: "/", Hosts: strings.Fields(a.host), Listeners: strings.Fields(listeners[a.Port])}
+			if named := a.host != ""; named != d.Server.Defaults["preserve_host"] {
+				r.PreserveHost = &named
+			}
 			routes[a], d.Server.Routes = r, append(d.Server.Routes, r)
 		}
 		backend := backends[i]
@@ -214,4 +235,11 @@ func (d *document) encode() ([]byte, error) {
 		}
 	}
 	return b.Bytes(), nil
+}
+
+// Fingerprint identifies the flags that generated a config, regardless of the data directory's path. It is stored,
+// so the same flags must keep generating the same text.
+func Fingerprint(data []byte) string {
+	directory := regexp.MustCompile(`(?m)_file: .*/self-signed/`)
+	return fmt.Sprintf("%x", sha256.Sum256(directory.ReplaceAll(data, nil)))
 }

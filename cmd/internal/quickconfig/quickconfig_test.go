@@ -112,3 +112,41 @@ func FuzzParseAddress(f *testing.F) {
 		}
 	})
 }
+
+func TestEditableConfigHasDefaults(t *testing.T) {
+	const head = "timeouts: {shutdown_delay: 0s} rollout: {strategy: safe} "
+	const defaults = "defaults: preserve_host: true strip_path: false "
+	for flags, want := range map[string]string{
+		":8080 a:1":         head + "reverse_proxy: - path: / backends: ['a:1']",
+		"http://a.test a:1": head + defaults + "reverse_proxy: - path: / hosts: [a.test] backends: ['a:1']",
+		"http://a.test a:1 :80 b:1": head + defaults + "reverse_proxy: - path: / hosts: [a.test] backends: ['a:1'] " +
+			"- path: / preserve_host: false backends: ['b:1']",
+	} {
+		o := pairs(t, flags)
+		o.Editable = true
+		c, err := New(o, time.Now())
+		if err != nil {
+			t.Fatalf("%s: %v", flags, err)
+		}
+		if got := strings.Join(strings.Fields(string(c.Data)), " "); !strings.HasSuffix(got, want) {
+			t.Errorf("%s:\ngot  %s\nwant … %s", flags, got, want)
+		}
+	}
+}
+
+func TestFingerprintDependsOnlyOnTheFlags(t *testing.T) {
+	fingerprint := func(flags string) string {
+		c, err := New(pairs(t, flags), time.Now()) // in a new directory
+		if err != nil {
+			t.Fatal(err)
+		}
+		return Fingerprint(c.Data)
+	}
+	first := fingerprint("a.test 3000")
+	if got := fingerprint("a.test :3000"); got != first {
+		t.Errorf("fingerprint of equivalent flags = %s, want %s", got, first)
+	}
+	if fingerprint("a.test 3001") == first {
+		t.Error("another backend has the same fingerprint")
+	}
+}

@@ -1,102 +1,138 @@
 package run
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
-	"gopkg.in/yaml.v3"
-
 	"github.com/pyserve/pyserve/cmd/internal/configsource"
-	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
-	"github.com/pyserve/pyserve/cmd/internal/ctl/upload"
-	"github.com/pyserve/pyserve/cmd/internal/daemon"
-	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/cmd/internal/quickconfig"
-	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/datafile"
-	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
-	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-const (
-	// attemptFile is in the control node's directory, so that it is removed together with the history.
-	attemptFile = "last-attempt.json"
-	// quickFile is the config generated from --from and --to, in the data directory.
-	quickFile = "from.yaml"
-)
+// quickFile is the config generated from --from and --to, in the data directory.
+const quickFile = "from.yaml"
 
-// attempt is the result of applying the config file.
-type attempt struct {
-	Digest   string `json:"digest"`             // see [configsource.Config.Digest]
-	Error    string `json:"error,omitempty"`    // why the file was refused or rolled back
-	Revision uint64 `json:"revision,omitempty"` // the active revision after the error
-}
-
-// configFile applies the config of pyserve run. It uses the operator API with the admin context, as pyservectl
-// does, since the leader may be on another machine.
+// configFile decides when the config of pyserve run is applied, and keeps the result.
 type configFile struct {
-	options Options
-	logger  *slog.Logger
-	reloads chan struct{}
-	latest  atomic.Pointer[attempt]            // nil until the first attempt has a result or is rolling out
-	quick   atomic.Pointer[quickconfig.Config] // nil with a config file
-	parsed  *model.Resources                   // the last valid config, or nil; owned by the attempt in progress
+	options  Options
+	logger   *slog.Logger
+	node     *Node // set before run is called
+	signals  chan struct{}
+	requests chan *request
+	// previousFlags is the fingerprint of the config that the previous process generated, or "".
+	previousFlags string
+
+	loaded atomic.Pointer[configsource.Config] // the last valid config, or nil
+	quick  atomic.Pointer[quickconfig.Config]  // nil with a config file
+	status atomic.Pointer[fileStatus]          // nil until the first attempt has a result or is rolling out
+
+	mu         sync.Mutex // guards the fields below
+	last       attempt    // as on disk
+	failure    attempt    // zero unless the latest start or reload has failed
+	comparison comparison
 }
 
-func newConfigFile(o Options, logger *slog.Logger) *configFile {
-	if !o.Config.IsSet() {
-		o.Config.Main = filepath.Join(o.DataDir, quickFile)
-	}
-	return &configFile{options: o, logger: logger, reloads: make(chan struct{}, 1)}
+// request asks for the config to be applied.
+type request struct {
+	ReloadOptions
+	startup        bool
+	stdout, stderr io.Writer
+	// result receives the error for pyserve reload. Its capacity is 1, and only the first value counts.
+	result chan error
 }
 
-// reload requests an apply. It does not block.
-func (f *configFile) reload() {
+// unattended returns a request whose output is discarded.
+func unattended(startup bool) *request {
+	return &request{startup: startup, stdout: io.Discard, stderr: io.Discard, result: make(chan error, 1)}
+}
+
+func (r *request) respond(err error) {
 	select {
-	case f.reloads <- struct{}{}:
+	case r.result <- err:
 	default:
 	}
 }
 
-// problem returns why the file is not applied, or "". A later revision supersedes the error.
-func (f *configFile) problem(served *fleetv1.Release) string {
-	if a := f.latest.Load(); a != nil && served.GetRevision() <= a.Revision {
-		return a.Error
+func newConfigFile(o Options, logger *slog.Logger) *configFile {
+	f := &configFile{options: o, logger: logger, signals: make(chan struct{}, 1), requests: make(chan *request)}
+	if !o.Config.IsSet() {
+		f.options.Config.Main = filepath.Join(o.DataDir, quickFile)
+		if data, err := os.ReadFile(f.options.Config.Main); err == nil {
+			f.previousFlags = quickconfig.Fingerprint(data)
+		}
 	}
-	return ""
+	return f
 }
 
-// run applies the file if it has changed, and then after each reload, until ctx is done. It passes each result to
-// done. A reload does not wait for the previous apply's watch, which the control node continues or ends.
-func (f *configFile) run(ctx context.Context, served func() *fleetv1.Release, done func(error)) {
-	for force := false; ctx.Err() == nil; force = true {
-		stop := daemon.RunInBackground(func(ctx context.Context) { done(f.update(ctx, served, force)) })
-		select {
-		case <-f.reloads:
-		case <-ctx.Done():
-		}
-		_ = stop(ctx) // cannot fail
+func (f *configFile) isGenerated() bool { return len(f.options.Quick.From) > 0 }
+
+// reload requests an apply. It does not block.
+func (f *configFile) reload() {
+	select {
+	case f.signals <- struct{}{}:
+	default:
 	}
+}
+
+// run handles the start and each reload, until ctx is done. It passes each result to done. A reload waits for
+// the previous apply, but not for its waves or its watch.
+func (f *configFile) run(ctx context.Context, c *control.Control, done func(error)) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	f.readLastAttempt()
+	running.Go(func() { f.monitor(ctx, c) })
+
+	for r := unattended(true); ; {
+		settled := make(chan struct{})
+		settle := sync.OnceFunc(func() { close(settled) })
+		current := r
+		running.Go(func() {
+			err := f.update(ctx, c, current, settle)
+			settle()
+			done(err)
+		})
+		<-settled
+
+		select {
+		case r = <-f.requests:
+		case <-f.signals:
+			r = unattended(false)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (f *configFile) readLastAttempt() {
+	last, err := loadAttempt(f.options.ControlDir())
+	if err != nil {
+		f.logger.Warn("ignoring the record of the last attempt", "file", attemptFile, "error", err)
+	}
+	if last.Time.IsZero() {
+		last.Flags = f.previousFlags
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.last = last
 }
 
 // load reads and validates the config, after generating it if there is no file.
 func (f *configFile) load() (*configsource.Config, error) {
 	o := f.options
-	if len(o.Quick.From) > 0 {
+	if f.isGenerated() {
 		c, err := quickconfig.New(o.Quick, time.Now())
 		if err != nil {
 			return nil, err
@@ -106,171 +142,135 @@ func (f *configFile) load() (*configsource.Config, error) {
 		}
 		f.quick.Store(c)
 	}
-	return o.Config.LoadValid()
-}
 
-// update applies the file if force is set or the file differs from the last attempt. It reports and returns the
-// reason why the file is not applied.
-func (f *configFile) update(ctx context.Context, served func() *fleetv1.Release, force bool) error {
-	c, err := f.load()
-	if err != nil {
-		// This is not an attempt: restoring the file must not undo a rollback.
-		return f.fail(attempt{Revision: served().GetRevision()}, err, served)
-	}
-	f.parsed = c.Resources
-	next := attempt{Digest: c.Digest()}
-	if last := f.lastAttempt(); !force && last.Digest == next.Digest && (last.Error == "" || served() != nil) {
-		f.logger.Debug("config file is unchanged since the last attempt")
-		if f.latest.Store(&last); f.problem(served()) != "" {
-			return f.fail(last, errors.New(last.Error), served, "retry", "send SIGHUP")
-		}
-		return nil
-	}
-	var rollout *operatorv1.RolloutStatus
-	overridable := true
-	result, err := f.apply(ctx, c, func(e *operatorv1.ApplyEvent) {
-		switch p := e.GetProblem(); {
-		case p != nil:
-			message := p.GetMessage()
-			if p.GetLine() > 0 {
-				message = c.Locate(config.Problem{Line: int(p.GetLine()), Path: p.GetPath(), Message: message}).String()
-			}
-			f.logger.Warn(message)
-			overridable = overridable && p.GetWarning()
-		case e.GetNode().GetPhase() == operatorv1.NodePhase_NODE_PHASE_REFUSED:
-			overridable = false
-		case e.GetRollout() != nil:
-			if rollout == nil { // it continues without this process
-				f.record(next)
-				f.logger.Info("config is rolling out; it is rolled back if traffic gets worse", "revision", e.GetRollout().GetRevision())
-			}
-			rollout = e.GetRollout()
-		}
-	})
-	outcome := result.GetOutcome()
-	switch {
-	case err != nil && ctx.Err() != nil:
-		return nil // superseded or stopping
-	case err != nil:
-		return f.fail(attempt{Revision: served().GetRevision()}, err, served, "retry", "send SIGHUP")
-	case outcome == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:
-		next.Error, next.Revision = result.GetReason(), result.GetRevision()
-		var attributes []any
-		if rollout != nil {
-			next.Error = fmt.Sprintf("revision %d was rolled back: %s", rollout.GetRevision(), next.Error)
-		} else if overridable {
-			attributes = []any{"override", f.overrideCommand()}
-		}
-		f.record(next)
-		return f.fail(next, errors.New(next.Error), served, attributes...)
-	}
-	f.record(next)
-	switch {
-	case outcome == operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE:
-		f.logger.Warn("config applied with problems", "revision", result.GetRevision(), "reason", result.GetReason())
-	case force || result.GetRevision() > 1:
-		f.logger.Info("config "+report.Outcomes[outcome], "file", f.options.Config.String(), "revision", result.GetRevision())
-	}
-	return nil
-}
-
-// fail publishes an error for pyservectl status, logs it with the given attributes, and returns it.
-func (f *configFile) fail(a attempt, err error, served func() *fleetv1.Release, attributes ...any) error {
-	a.Error = strings.ReplaceAll(strings.Replace(err.Error(), ":\n", ": ", 1), "\n", "; ")
-	f.latest.Store(&a)
-	if served() != nil { // otherwise the process exits with the error
-		f.logger.Error("config not applied; serving the stored config",
-			append([]any{"file", f.options.Config.String(), "error", a.Error}, attributes...)...)
-		systemd.NotifyStatus("Config not applied: "+a.Error, f.logger)
-	}
-	return err
-}
-
-func (f *configFile) attemptPath() string {
-	return filepath.Join(f.options.ControlDir(), attemptFile)
-}
-
-func (f *configFile) lastAttempt() (a attempt) {
-	data, err := os.ReadFile(f.attemptPath())
+	c, err := o.Config.LoadValid()
 	if err == nil {
-		_, err = datafile.Decode(data, &a, 1)
+		f.loaded.Store(c)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		f.logger.Warn("cannot read the last attempt; applying the config file", "file", f.attemptPath(), "error", err)
+	return c, err
+}
+
+func (f *configFile) newAttempt(c *configsource.Config) attempt {
+	a := attempt{Digest: c.Digest(), Time: time.Now().UTC().Truncate(time.Second)}
+	if f.isGenerated() {
+		a.Flags = quickconfig.Fingerprint(c.Data)
 	}
 	return a
 }
 
-func (f *configFile) record(a attempt) {
-	if f.latest.Store(&a); a.Error == "" {
-		systemd.NotifyStatus("Serving "+f.options.Config.String(), f.logger)
+// activeOf returns the active revision. If the cluster's config cannot be read, flags matches no flags.
+func activeOf(c *control.Control) activeConfig {
+	var active activeConfig
+	if newest := c.Revisions.List(1); len(newest) > 0 {
+		active.revision, active.digest = newest[0].GetRevision(), newest[0].GetDigest()
 	}
-	data, err := datafile.Encode(a, nil)
-	if err == nil {
-		err = datafile.WriteFile(f.attemptPath(), data)
+	if document, _, _, err := c.Revisions.Document(0); err == nil {
+		active.flags = quickconfig.Fingerprint(document)
+	}
+	return active
+}
+
+// update handles one request, and returns the reason why the file is not applied. It calls settle if the
+// rollout continues in the background.
+func (f *configFile) update(ctx context.Context, c *control.Control, r *request, settle func()) error {
+	active := activeOf(c)
+	loaded, err := f.load()
+	if err == nil && r.startup && active.revision == 0 {
+		err = f.checkOpenings(loaded)
 	}
 	if err != nil {
+		// This is not an attempt: restoring the file must not undo a rollback.
+		f.fail(c, attempt{Revision: active.revision}, err)
+		if invalid, ok := errors.AsType[*configsource.InvalidError](err); ok {
+			report.PrintProblems(r.stderr, f.options.Config.String(), report.LocalProblems(invalid.Problems...))
+			r.respond(report.ErrNegative)
+		}
+		r.respond(err)
+		return err
+	}
+
+	f.mu.Lock()
+	last := f.last
+	f.mu.Unlock()
+	next := f.newAttempt(loaded)
+	if needsApply(last, next, active, !r.startup) {
+		a := &application{file: f, control: c, request: r, config: loaded, attempt: next, settle: settle}
+		return a.run(ctx)
+	}
+
+	if last.failing(active.revision) {
+		when := "an earlier attempt"
+		if !last.Time.IsZero() {
+			when = "the attempt at " + last.Time.Format(time.RFC3339)
+		}
+		err := fmt.Errorf("unchanged since %s, which failed: %s", when, last.Error)
+		f.fail(c, last, err, "retry", f.reloadCommand())
+		return err
+	}
+
+	f.logger.Debug("config file is unchanged since the last attempt")
+	f.setFailure(c, attempt{})
+	if !r.startup {
+		f.logger.Info("--from and --to are unchanged; keeping the config that was applied later")
+		fmt.Fprintf(r.stdout, "unchanged: --from and --to have not changed, so revision %d stays active\n",
+			active.revision)
+	}
+	r.respond(nil)
+	return nil
+}
+
+// checkOpenings returns an error if the config admits requests that the node rejects. After the loss of the
+// store, only the node has the access rules of a later apply.
+func (f *configFile) checkOpenings(c *configsource.Config) error {
+	_, served := f.node.Agent.Served()
+	if served == nil {
+		return nil
+	}
+	next, err := bundle.Encode(c.Resources)
+	if err != nil {
+		return err
+	}
+
+	for _, opening := range bundle.Openings(served, next) {
+		return fmt.Errorf("the store is new, and the config opens route %s (%s); restore a backup, or run %s",
+			opening.Route, opening.Reason, f.reloadCommand())
+	}
+	return nil
+}
+
+// summary returns the message of err on one line.
+func summary(err error) string {
+	return strings.ReplaceAll(strings.Replace(err.Error(), ":\n", ": ", 1), "\n", "; ")
+}
+
+// fail publishes an error for pyservectl status, and logs it with the given attributes.
+func (f *configFile) fail(c *control.Control, a attempt, err error, attributes ...any) {
+	a.Error = summary(err)
+	f.setFailure(c, a)
+	if f.node.Applied() != nil { // otherwise the process exits with the error
+		f.logger.Error("config not applied; serving the stored config",
+			append([]any{"file", f.options.Config.String(), "error", a.Error}, attributes...)...)
+	}
+}
+
+func (f *configFile) setFailure(c *control.Control, a attempt) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.failure = a
+	f.publish(c, f.loaded.Load())
+}
+
+// record stores an attempt. The caller holds mu.
+func (f *configFile) record(a attempt) {
+	f.last = a
+	if err := a.save(f.options.ControlDir()); err != nil {
 		f.logger.Error("cannot record the attempt; a restart will apply the config file again", "error", err)
 	}
 }
 
-// apply uploads and applies a config, and passes each event to emit until the result arrives.
-func (f *configFile) apply(
-	ctx context.Context, c *configsource.Config, emit func(*operatorv1.ApplyEvent),
-) (result *operatorv1.ApplyResult, err error) {
-	options := &operatorv1.ApplyOptions{Message: "pyserve run", Strategy: strategyOf(c.Data), RequestId: make([]byte, 16)}
-	rand.Read(options.RequestId) // never returns an error
-	for _, p := range c.Problems {
-		f.logger.Warn(p.String())
+func (f *configFile) reloadCommand() string {
+	if filepath.Clean(f.options.DataDir) == "data" {
+		return "pyserve reload"
 	}
-	dialer := client.Dialer{ContextFile: filepath.Join(f.options.ControlDir(), control.AdminFile), Timeout: time.Minute}
-	err = dialer.Retry(ctx, io.Discard, func(conn *client.Conn) error {
-		for name, dir := range c.Sites.All {
-			if err := upload.Site(ctx, conn.Sites(), name, dir, func() {}, io.Discard); err != nil {
-				return err
-			}
-		}
-		stream, err := upload.Config(ctx, conn, options, c.Data, c.Files)
-		if err != nil {
-			return err
-		}
-		for err == nil && result == nil {
-			var event *operatorv1.ApplyEvent
-			if event, err = stream.Recv(); err == nil {
-				emit(event)
-				result = event.GetResult()
-			}
-		}
-		return client.RPCError(err)
-	})
-	return result, err
-}
-
-// strategyOf returns the strategy that a valid config names, or else safe.
-func strategyOf(document []byte) operatorv1.RolloutStrategy {
-	var c struct {
-		Server struct{ Rollout struct{ Strategy string } }
-	}
-	_ = yaml.Unmarshal(document, &c) // the resources do not distinguish the default from a named strategy
-	name := strings.ToUpper(cmp.Or(c.Server.Rollout.Strategy, "safe"))
-	return operatorv1.RolloutStrategy(operatorv1.RolloutStrategy_value["ROLLOUT_STRATEGY_"+name])
-}
-
-// overrideCommand returns the command that applies the file despite a refusal, from any directory.
-func (f *configFile) overrideCommand() string {
-	c := f.options.Config
-	words := []string{"pyservectl apply --yes"}
-	for _, path := range c.AllPaths() {
-		if len(c.AllPaths()) > 1 {
-			words = append(words, "-f")
-		}
-		words = append(words, shellPath(path))
-	}
-	for _, path := range configsource.NonEmpty(c.VarFiles...) {
-		words = append(words, "--var-file", shellPath(path))
-	}
-	for _, assignment := range configsource.NonEmpty(c.Vars...) {
-		words = append(words, "--var", shellWord(assignment))
-	}
-	return strings.Join(append(words, "--context", shellPath(filepath.Join(f.options.ControlDir(), control.AdminFile))), " ")
+	return "pyserve reload --data-dir " + shellPath(f.options.DataDir)
 }

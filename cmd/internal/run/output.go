@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/problems"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -33,7 +34,7 @@ const (
 
 // report prints the addresses once the node serves, and then each change of an ACME certificate, until ctx is done.
 func (p *Process) report(ctx context.Context, c *Control) {
-	for began := time.Now(); !p.serves() || p.file.latest.Load() == nil && time.Since(began) < applyWait; {
+	for began := time.Now(); !p.serves() || p.file.status.Load() == nil && time.Since(began) < applyWait; {
 		if backoff.Sleep(ctx, pollInterval) != nil {
 			return
 		}
@@ -47,7 +48,10 @@ func (p *Process) report(ctx context.Context, c *Control) {
 	if p.options.OpenDashboard {
 		fmt.Fprintf(&b, "  dashboard   http://%s/\n", c.Listeners.Admin.Addr())
 	}
-	fmt.Fprintf(&b, "  status      %s status\n  reload      kill -HUP %d\n\n", p.pyservectl(), os.Getpid())
+	fmt.Fprintf(&b, "  status      %s status\n  reload      %s\n\n", p.pyservectl(), p.file.reloadCommand())
+	if _, notice := p.file.report(); notice != "" {
+		fmt.Fprintf(&b, "notice (%s): %s\n", problems.ConfigFile, visible.Text(notice))
+	}
 	if quick := p.file.quick.Load(); quick != nil {
 		PrintSelfSigned(&b, quick)
 	}

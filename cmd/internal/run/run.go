@@ -25,7 +25,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -72,14 +72,15 @@ type NodeOptions struct {
 	Name    string
 	Control *net.TCPAddr // the control node's listen address
 	Token   string       // a join token, if the node must enroll
-	// ConfigFileError is [agent.Options.ConfigFileError].
-	ConfigFileError func(served *fleetv1.Release) string
+	// ConfigFile is [agent.Options.ConfigFile].
+	ConfigFile func() (problem, notice string)
 }
 
 // Node is a running node.
 type Node struct {
 	*node.Node
-	Agent *agent.Agent
+	Agent     *agent.Agent
+	AccessLog *accesslog.Log // nil if disabled
 }
 
 // Control is a running control node.
@@ -109,12 +110,14 @@ type Process struct {
 	options Options
 	logger  *slog.Logger
 
-	file        *configFile
-	node        *Node
-	listeners   ControlListeners        // for the first start of the control node
-	control     atomic.Pointer[Control] // nil while the control node is down
-	stopControl func(context.Context) error
-	failed      chan error // receives the reason why the node will not get a config
+	file           *configFile
+	node           *Node
+	listeners      ControlListeners        // for the first start of the control node
+	control        atomic.Pointer[Control] // nil while the control node is down
+	controlFailure atomic.Pointer[error]   // why the control node last stopped, or nil
+	stopReloads    func(context.Context) error
+	stopControl    func(context.Context) error
+	failed         chan error // receives the reason why the node will not get a config
 }
 
 // Start starts the node, and the control node in the background. ctx is done when the node begins to drain.
@@ -123,12 +126,25 @@ func Start(ctx context.Context, o Options) (*Process, error) {
 	if err := p.start(ctx); err != nil {
 		return nil, err
 	}
+	p.file.node = p.node
+
+	l, err := listenForReloads(o.NodeDir())
+	if err != nil {
+		p.logger.Warn("cannot open the socket for pyserve reload; use SIGHUP", "error", err)
+	}
+	p.stopReloads = daemon.RunInBackground(func(ctx context.Context) {
+		if err == nil {
+			serveReloads(ctx, l, o.NodeDir(), p.handleReload)
+		}
+	})
 	p.stopControl = daemon.RunInBackground(func(running context.Context) { p.superviseControl(running, ctx) })
 	return p, nil
 }
 
-// Stop stops the control node. It is idempotent.
-func (p *Process) Stop(ctx context.Context) error { return p.stopControl(ctx) }
+// Stop stops the control node, and then closes the socket of pyserve reload. It is idempotent.
+func (p *Process) Stop(ctx context.Context) error {
+	return errors.Join(p.stopControl(ctx), p.stopReloads(ctx))
+}
 
 // Reload applies the config file in the background.
 func (p *Process) Reload() { p.file.reload() }
@@ -163,7 +179,7 @@ func (p *Process) start(ctx context.Context) (err error) {
 	if err := p.listen(); err != nil {
 		return err
 	}
-	options := NodeOptions{Name: o.Name, Control: p.listeners.GRPC.Addr().(*net.TCPAddr), ConfigFileError: p.file.problem}
+	options := NodeOptions{Name: o.Name, Control: p.listeners.GRPC.Addr().(*net.TCPAddr), ConfigFile: p.file.report}
 	defer func() {
 		if c := p.control.Load(); err != nil && c != nil {
 			err = errors.Join(err, c.Shutdown())
@@ -186,7 +202,7 @@ func (p *Process) listen() (err error) {
 	if o.Predecessor == nil {
 		dir, err := agent.OpenDataDir(o.NodeDir())
 		if errors.Is(err, agent.ErrDataDirInUse) {
-			return fmt.Errorf("--data-dir %s is %w; send that process SIGHUP to reload its config, "+
+			return fmt.Errorf("--data-dir %s is %w; run pyserve reload or send SIGHUP to reload its config, "+
 				"stop it, or use another --data-dir", o.DataDir, agent.ErrDataDirInUse)
 		}
 		if err != nil {
@@ -258,6 +274,7 @@ func (p *Process) superviseControl(ctx, stopping context.Context) {
 			p.fail(err)
 			return
 		}
+		p.controlFailure.Store(&err)
 		p.logger.Error("the control node has failed; serving the stored config and retrying", "error", err)
 		if backoff.Sleep(ctx, controlRetry) != nil {
 			return
@@ -284,7 +301,7 @@ func (p *Process) runControl(ctx, stopping context.Context) (err error) {
 				return
 			}
 		}
-		p.file.run(ctx, p.node.Applied, func(err error) { p.checkServing(ctx, c, err) })
+		p.file.run(ctx, c.Control, func(err error) { p.checkServing(ctx, c, err) })
 	})
 	select {
 	case <-ctx.Done():
@@ -298,7 +315,11 @@ func (p *Process) runControl(ctx, stopping context.Context) (err error) {
 // config file is not applied, or nil.
 func (p *Process) checkServing(ctx context.Context, c *Control, fileErr error) {
 	for !p.serves() && backoff.Sleep(ctx, pollInterval) == nil {
-		status, wanted := c.Status.Nodes(), p.file.parsed
+		var wanted *model.Resources
+		if loaded := p.file.loaded.Load(); loaded != nil {
+			wanted = loaded.Resources
+		}
+		status := c.Status.Nodes()
 		var reason error
 		if status.GetRevision() == 0 {
 			reason = fileErr

@@ -36,6 +36,8 @@ type flow struct {
 	harm string
 	// retires is set if the harm is expected when an unused route is removed.
 	retires bool
+	// unreachable is set if the harm is that no backend responds.
+	unreachable bool
 }
 
 // Prediction is the expected effect of a change.
@@ -122,12 +124,12 @@ func (c *Change) addHarm(p *Prediction, flows []flow, f Facts) (defects []defect
 	for i, one := range flows {
 		if failure := failureOf(poolsOf(c.after, one.to), unreachable.GetPrepared()); failure != "" &&
 			one.harm == "" {
-			one.harm = "have no reachable backend (" + failure + ")"
+			one.harm, one.unreachable = "have no reachable backend ("+failure+")", true
 		}
 		switch {
 		case one.harm == "" || failureOf(poolsOf(c.before, one.from), unreachable.GetLive()) != "":
 		case i >= withTraffic:
-			defects = append(defects, defect{route: one.from, harm: one.harm})
+			defects = append(defects, defect{route: one.from, harm: one.harm, unreachable: one.unreachable})
 		case one.retires:
 			retired.requests, retired.share = retired.requests+one.requests, retired.share+one.share
 			fallthrough
@@ -308,4 +310,10 @@ func abbreviate(parts []string) string {
 // from their backends count.
 func (p *Prediction) Accepted() []string {
 	return slices.Compact(slices.Sorted(slices.Values(p.accepted)))
+}
+
+// OnlyUnreachable reports whether unreachable backends cause all of the harm.
+func (p *Prediction) OnlyUnreachable() bool {
+	return !slices.ContainsFunc(p.harmed, func(f flow) bool { return !f.unreachable }) &&
+		!slices.ContainsFunc(p.defects, func(d defect) bool { return !d.unreachable })
 }

@@ -23,6 +23,8 @@ type defect struct {
 	harm string
 	// certain is set if the harm is a mistake even on a route without traffic.
 	certain bool
+	// unreachable is set if the harm is that no backend responds.
+	unreachable bool
 }
 
 // defects returns the defects that need no contact with a backend.
@@ -31,7 +33,7 @@ func (c *Change) defects(f Facts) []defect {
 	certificates := c.compareCertificates(f.Now)
 	for _, name := range c.remaining {
 		if d := certificates.defectOf(c.before.Routes[name], c.after.Routes[c.successor(name)]); d.harm != "" {
-			all = append(all, defect{name, d.harm, d.certain})
+			all = append(all, defect{route: name, harm: d.harm, certain: d.certain})
 		}
 		if index := c.lostIndex(name, f.Manifest); index != "" {
 			all = append(all, defect{route: name, harm: "lose its " + index})
@@ -52,7 +54,7 @@ func (c *Change) newLoops() (all []defect) {
 	}
 	for _, name := range routes {
 		if !known[name] {
-			all = append(all, defect{name, "redirect in a loop", true})
+			all = append(all, defect{route: name, harm: "redirect in a loop", certain: true})
 		}
 	}
 	return all

@@ -60,7 +60,7 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	m.Applied, m.Refusals, m.Backends, m.BackendsFull = nil, nil, nil, false
 	m.ProtoReflect().SetUnknown(nil)
 	m.Listen, m.GossipAddress = clip(m.GetListen()), clip(m.GetGossipAddress())
-	m.ConfigFileError = clip(m.GetConfigFileError())
+	m.ConfigFileError, m.ConfigFileNotice = clip(m.GetConfigFileError()), clip(m.GetConfigFileNotice())
 	m.Listeners = boundListeners(m.GetListeners())
 	m.StaleNames = boundStaleNames(m.GetStaleNames())
 	m.MissingSites = boundMissingSites(m.GetMissingSites())
