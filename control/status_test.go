@@ -215,7 +215,7 @@ func TestCollectorReportsEveryState(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		if got := metricsOf(t, c); got["revision"] != 0 || got["converged"] != 0 || got["leads"] != 1 ||
-			got["controls"] != 1 || got["disk_writable"] != 1 || len(got) != 38 {
+			got["controls"] != 1 || got["disk_writable"] != 1 || len(got) != 39 {
 			t.Errorf("before the first apply: %v", got)
 		}
 		join(t, c, &fleettest.Node{Name: "n1"})
