@@ -24,6 +24,7 @@ type acmeSettings struct {
 	wildcardChallenge, hostsURL                  option[string]
 	hosts                                        option[[]string]
 	hostsInterval                                option[time.Duration]
+	replaceFiles                                 option[bool]
 	ordersPerHour                                option[uint32]
 	eab                                          option[*resourcev1.ExternalAccount]
 	fallback                                     option[fallbackCA]
@@ -39,8 +40,13 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.email.Take(v, r.email) }},
 		{Name: "hosts", Form: "list of host names", Default: "[]",
 			Doc: "additional names to obtain certificates for, besides the routes' hosts; " +
-				"wildcards require `dns-01`",
+				"wildcards require `dns-01`. A name that a certificate file covers is ordered " +
+				"when a third of the file's lifetime is left",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.hosts.Take(v, r.acmeHosts) }},
+		{Name: "replace_files", Since: 5, Form: "true or false", Default: "false",
+			Doc: "orders the names in `hosts` at once even if a certificate file covers them, and prefers the result; " +
+				"see [Move from certbot](../guides/certbot.md)",
+			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.replaceFiles.Take(v, r.Bool) }},
 		{Name: "hosts_url", Since: 4, Form: "URL, `{file: NAME}` or `{env: NAME}`",
 			Doc: "a list of [customer domains](../guides/customer-domains.md), which the leader polls: " +
 				"one name per line, or a JSON array",
@@ -297,7 +303,10 @@ func (r acmeDecoder) decode(v value) (*resourcev1.Acme, bool) {
 		Email: s.email.Value, Hosts: s.hosts.Value, Challenge: s.challenge.Or(model.ChallengeHTTP),
 		Directory: s.directory.Or(model.LetsEncrypt), CaPem: roots, Eab: s.eab.Value, Profile: s.profile.Value,
 		Fallback: fallback.directory.Value, FallbackCaPem: fallback.roots, FallbackEab: fallback.eab.Value,
-		HostsUrl: s.hostsURL.Value, OrdersPerHour: s.ordersPerHour.Value,
+		HostsUrl: s.hostsURL.Value, OrdersPerHour: s.ordersPerHour.Value, ReplaceFiles: s.replaceFiles.Value,
+	}
+	if out.ReplaceFiles && len(out.Hosts) == 0 {
+		r.Warnf(s.replaceFiles.At, "has no effect without hosts: list the names whose files it should replace")
 	}
 	if out.Challenge != model.ChallengeDNS {
 		out.WildcardChallenge = s.wildcardChallenge.Value
@@ -350,12 +359,14 @@ func (r acmeDecoder) checkACME(s *sslSettings, out *model.Resources) {
 	for _, wildcard := range unchecked {
 		r.Warnf(at, "%s will not be issued a certificate: set wildcard_challenge: dns-01, or list each name", quote(wildcard))
 	}
-	if len(names) == 0 && len(unchecked) == 0 && out.ACME.GetHostsUrl() == "" {
+	names = slices.AppendSeq(names, maps.Keys(out.ACMEReplacements()))
+	slices.Sort(names)
+	if len(names)+len(unchecked)+len(out.ACME.GetHosts()) == 0 && out.ACME.GetHostsUrl() == "" {
 		advice := "add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts"
-		if s.hasOnlyACME() {
-			r.Errorf(at, "no public names to obtain certificates for: %s", advice)
-		} else {
+		if s.hasFiles() {
 			r.Warnf(at, "has no effect, because certificate files cover all names: remove acme, or %s", advice)
+		} else {
+			r.Problemf(out.LocalCA() != nil, at, "no public names to obtain certificates for: %s", advice)
 		}
 		return
 	}

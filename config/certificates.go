@@ -9,6 +9,7 @@ import (
 	"encoding/asn1"
 	"encoding/pem"
 	"errors"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -76,7 +77,7 @@ func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
 // files, so that the control node can look up a stored certificate by the file name in the config.
 func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, out *model.Resources) []filePair {
 	all := s.certificates
-	hasAny := s.certFile.IsSet() || len(all) > 0 || s.hasACME
+	hasAny := s.certFile.IsSet() || len(all) > 0 || s.isAutomatic()
 	if !s.enabled.IsSet() && hasAny && !usedByOther {
 		r.Warnf(at, "TLS is disabled: set enabled: true")
 	}
@@ -86,7 +87,7 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 	if s.enabled.Value {
 		at, out.Listener.Certificate = s.enabled.At, model.CertificateName
 	}
-	if s.certFile.IsSet() || s.keyFile.IsSet() || len(all) == 0 && !s.hasInvalidList && !s.hasACME {
+	if s.certFile.IsSet() || s.keyFile.IsSet() || len(all) == 0 && !s.hasInvalidList && !s.isAutomatic() {
 		if !s.certFile.IsSet() {
 			r.Errorf(at, "TLS requires a certificate: "+
 				"set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically")
@@ -207,35 +208,39 @@ func (r sslDecoder) warnSharedNames(pairs []filePair) {
 	}
 }
 
-// warnHostsWithoutCertificate warns about TLS hosts that no certificate file covers. Clients would be
-// served another host's certificate and reject it. With ssl.acme, the control node obtains the missing
-// certificates.
-func (r sslDecoder) warnHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
-	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // otherwise some exist only in the store
-	if !isKnown || !model.HasTLS(out.Listener) || out.ACME != nil || r.ErrorCount() > 0 {
+// warnHostsWithoutCertificate warns about TLS hosts that will get no certificate. Clients would be served another
+// host's certificate and reject it.
+func (r sslDecoder) warnHostsWithoutCertificate(at located, out *model.Resources) {
+	if r.ErrorCount() > 0 {
 		return
 	}
-	covered := make(map[string]bool)
-	for _, c := range certificates {
-		for _, name := range model.CertificateNames(c.leaf) {
-			covered[name] = true
-		}
-		for _, address := range c.leaf.IPAddresses {
-			covered[address.String()] = true
-		}
-	}
-	uncovered := slices.DeleteFunc(out.SecureHosts(), func(host string) bool {
-		_, parent, _ := strings.Cut(host, ".")
-		return covered[host] || !strings.HasPrefix(host, "*.") && covered["*."+parent]
-	})
-	if len(uncovered) == 0 {
+	hosts := out.UncertifiedHosts(out.Routes)
+	if len(hosts) == 0 {
 		return
 	}
-	also := ""
-	if more := len(uncovered) - 1; more > 0 {
-		also = " and " + visible.Count(more, "more host")
+
+	const maxNamed = 5
+	names := strings.Join(hosts[:min(len(hosts), maxNamed)], ", ")
+	if more := len(hosts) - maxNamed; more > 0 {
+		names += " and " + visible.Count(more, "more host")
 	}
-	r.Warnf(at, "no certificate covers %s%s: clients will reject the connection; add one to ssl.certificates", uncovered[0], also)
+	r.Warnf(at, "no certificate covers %s: clients will reject the connection; %s",
+		names, certificateAdvice(hosts[0], out.LocalCA() != nil))
+}
+
+// certificateAdvice tells how to get a certificate for a host that has none.
+func certificateAdvice(host string, hasLocalCA bool) string {
+	const advice = "add one to ssl.certificates"
+	_, err := netip.ParseAddr(host)
+	switch {
+	case model.LocalCAPermits(nil, host):
+		return advice + ", or set ssl.local_ca: true"
+	case !hasLocalCA || err == nil:
+		return advice
+	case !model.LocalCAPermits([]string{strings.TrimPrefix(host, "*.")}, host):
+		return advice + "; the local CA certifies neither underscores nor wildcards for a top-level domain"
+	}
+	return advice + ", or add its domain to ssl.local_ca.domains"
 }
 
 // keyPair is a certificate chain and its private key, in PEM.

@@ -228,7 +228,8 @@ func (r *reader) decode(top value) *model.Resources {
 	sslDecoder{r.fileReader}.warnBypassedCertificates(d.ssl.Value.clientAuth.Value, out)
 	r.addFiles(out)
 	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
-	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, certificates, out)
+	sslDecoder{r.fileReader}.checkLocalCA(&d.ssl.Value, out)
+	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, out)
 	out.Secrets, out.ControlSecrets, out.Guards.Syntax = r.secrets, r.controlSecrets, r.Newest
 	if r.ErrorCount() == 0 && !hasRoute {
 		r.rejectEmpty(top)
@@ -273,7 +274,7 @@ func (r *reader) addListeners(d *documentSettings, out *model.Resources) (certif
 	if out.Listener.Http3 = d.server.http3.Value; out.Listener.Http3 {
 		out.Listener.Http3Port = d.server.httpsPort.Value
 	}
-	listenerDecoder{r.Reader}.addListeners(&d.server, out, out.Certificates[model.CertificateName] != nil || d.ssl.Value.hasACME)
+	listenerDecoder{r.Reader}.addListeners(&d.server, out, out.Certificates[model.CertificateName] != nil || d.ssl.Value.isAutomatic())
 	d.ssl.Value.addTLS(out)
 	if listeners := out.Listeners(); len(out.Certificates) > 0 {
 		for _, c := range d.ssl.Value.certificates {

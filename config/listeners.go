@@ -298,6 +298,7 @@ type sslSettings struct {
 	clientAuth        option[clientAuthList]
 	acme              option[*resourcev1.Acme]
 	hasACME           bool // true even if the section is invalid
+	localCA           option[*resourcev1.LocalCa]
 }
 
 // maxHSTS is the upper bound of the HSTS max-age: twice the minimum that browser preload lists require.
@@ -339,6 +340,9 @@ var sslSection = section[sslDecoder, sslSettings]{
 				s.hasACME = true
 				s.acme.Take(v, acmeDecoder(r).decode)
 			}},
+		{Name: "local_ca", Since: 5, Form: "true, false or section", Default: "false",
+			Doc:  "certificates for private names from a CA of the cluster; see the [guide](../guides/local-ca.md)",
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.localCA.TakeUnlessOff(r, v, nil, r.localCA) }},
 	},
 }
 
@@ -350,9 +354,12 @@ func (r sslDecoder) tlsVersion(v value) (string, bool) {
 	return r.Choice(v, []string{"1.2", "1.3"})
 }
 
-// hasOnlyACME reports whether ACME is the only source of certificates.
-func (s *sslSettings) hasOnlyACME() bool {
-	return s.hasACME && !s.certFile.IsSet() && !s.keyFile.IsSet() && len(s.certificates) == 0
+// isAutomatic reports whether the control node supplies certificates.
+func (s *sslSettings) isAutomatic() bool { return s.hasACME || s.localCA.Value != nil }
+
+// hasFiles reports whether the section names a certificate file.
+func (s *sslSettings) hasFiles() bool {
+	return s.certFile.IsSet() || s.keyFile.IsSet() || len(s.certificates) > 0
 }
 
 // addTLS adds the TLS settings to every listener with a certificate.
@@ -368,7 +375,12 @@ func (s *sslSettings) addTLS(out *model.Resources) {
 			l.Hsts = durationpb.New(s.hsts.Value)
 		}
 		out.ACME = s.acme.Value
-		if l.Acme = s.hasACME; s.hasOnlyACME() {
+		l.Acme = s.hasACME
+		l.LocalCa = s.localCA.Value
+		if out.ACME.GetReplaceFiles() {
+			l.PreferAcme = out.ACME.GetHosts()
+		}
+		if s.isAutomatic() && !s.hasFiles() {
 			l.Certificate = ""
 		}
 	}

@@ -421,10 +421,8 @@ func (r tcpDecoder) warnCoalescing(t *tcpRoute, certificates []filePair, out *mo
 			shared = append(shared, names...)
 		}
 	}
-	if out.ACME != nil {
-		issued, _ := out.ClassifyACMENames()
-		shared = append(shared, slices.DeleteFunc(issued, func(name string) bool { return !isWildcardHost(name) })...)
-	}
+	issued := append(out.ACMENames(), out.LocalNames()...)
+	shared = append(shared, slices.DeleteFunc(issued, func(name string) bool { return !isWildcardHost(name) })...)
 	for _, name := range shared {
 		for _, host := range t.sni.Value {
 			_, parent, _ := strings.Cut(host, ".")

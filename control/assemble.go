@@ -1,6 +1,7 @@
 package control
 
 import (
+	"context"
 	"crypto/tls"
 	"net/http"
 	"path/filepath"
@@ -119,6 +120,9 @@ func (c *Control) assembleDeploy(ledger *traffic.Ledger) {
 	c.assembleCatalog(tracker, ledger)
 	do.PrepareEndpoints, do.Backends = c.Catalog.Prepare, c.Backends.List
 	do.DeployedRoutes = c.Deploys.ChangedRoutes
+	do.PrepareCertificates = func(ctx context.Context, next *model.Resources, team string, dryRun bool) ([]string, error) {
+		return c.Issuer.PrepareLocal(ctx, next, team, dryRun)
+	}
 	c.Rollouts = apply.NewRollouts(do, c.activator, c.Waves)
 }
 

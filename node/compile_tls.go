@@ -28,7 +28,7 @@ func (c *compiler) configureTLS(l *resourcev1.Listener, table *proxy.Table) *cer
 		table.HSTS = fmt.Sprintf("Strict-Transport-Security: max-age=%d\r\n", int64(age/time.Second))
 	}
 	name := l.GetCertificate()
-	if name == "" && !l.GetAcme() {
+	if !model.HasTLS(l) {
 		return nil
 	}
 	var fallback *certificates.Certificate
@@ -40,7 +40,10 @@ func (c *compiler) configureTLS(l *resourcev1.Listener, table *proxy.Table) *cer
 		}
 		fallback = c.g.certificates[at]
 	}
-	settings := certificates.Settings{Listener: table.Listener, MinVersion: c.minVersion(l), Clients: clients}
+	settings := certificates.Settings{
+		Listener: table.Listener, MinVersion: c.minVersion(l), Clients: clients,
+		LocalCA: l.GetLocalCa(), PreferACME: l.GetPreferAcme(),
+	}
 	selector := c.certificates.Selector(c.g.byName, fallback, settings)
 	if c.g.byName.HasScopes() {
 		table.Scoped = selector

@@ -37,7 +37,7 @@ var metrics = []metric{
 		func(s *snapshot, add addSeries) { add(float64(s.node.Applied().GetRevision())) }},
 
 	{"certificate_expiry_timestamp_seconds", gauge, []string{"name", "source"},
-		"Certificate expiry as a Unix timestamp, for the 100 that expire first. source: file or acme.", certificateExpiries},
+		"Certificate expiry as a Unix timestamp, for the 100 that expire first. source: file, acme or local.", certificateExpiries},
 	{"certificate_lifetime_seconds", gauge, []string{"name", "source"},
 		"Length of the validity period of the same certificates.", certificateLifetimes},
 

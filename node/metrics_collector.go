@@ -221,8 +221,7 @@ func endpointRequests(s *snapshot, add addSeries) {
 	}
 }
 
-// Certificates yields each served certificate and its source, [model.CertificateFromFile] or
-// [model.CertificateFromACME].
+// Certificates yields each served certificate and its source, such as [model.CertificateFromFile].
 func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 	return func(yield func(*x509.Certificate, string) bool) {
 		if live := n.live.Load(); live != nil {
@@ -233,7 +232,11 @@ func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 			}
 		}
 		for _, c := range n.certificates.Issued() {
-			if !yield(c.Leaf(), model.CertificateFromACME) {
+			source := model.CertificateFromACME
+			if c.IsLocal() {
+				source = model.CertificateFromLocalCA
+			}
+			if !yield(c.Leaf(), source) {
 				return
 			}
 		}

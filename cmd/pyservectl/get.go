@@ -29,10 +29,11 @@ func newGetCommand(s *settings) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return errors.New("get requires a subcommand: config, routes, backends, services, " +
-				"certificates, nodes, controls, teams, tokens, contexts, listeners or failures")
+				"certificates, local-ca, nodes, controls, teams, tokens, contexts, listeners or failures")
 		},
 	}
-	cmd.AddCommand(newGetConfigCommand(s), newGetFailuresCommand(s), newGetTokensCommand(s), newGetContextsCommand(s))
+	cmd.AddCommand(newGetConfigCommand(s), newGetFailuresCommand(s), newGetTokensCommand(s), newGetContextsCommand(s),
+		newGetLocalCACommand(s))
 	allNodes := false
 	nodes := func(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
 		return report.GetNodes(ctx, f, c, names, allNodes)

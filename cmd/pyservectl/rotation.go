@@ -28,7 +28,8 @@ type rotation[S any] struct {
 const rotationPollInterval = 500 * time.Millisecond
 
 func newKeysCommand(s *settings) *cobra.Command {
-	rotate := group("rotate", "Replace a cluster key", "  pyservectl keys rotate gossip", newRotateSessionCommand(s))
+	rotate := group("rotate", "Replace a cluster key", "  pyservectl keys rotate gossip",
+		newRotateSessionCommand(s), newRotateLocalCACommand(s))
 	status := group("status", "Show a cluster key and its rotation status", "  pyservectl keys status gossip")
 	for _, key := range []keyCommands{
 		newCACommands(s), newGossipCommands(s), newSigningCommands(s), newStorageCommands(s),

@@ -53,6 +53,7 @@ func acmeDetails(a, b *resourcev1.Acme) []string {
 	details := slices.Concat(
 		detailUnless("", first, "email", a.GetEmail(), b.GetEmail()),
 		setDetails("hosts", a.GetHosts(), b.GetHosts()),
+		detailUnless(false, first, "replace_files", a.GetReplaceFiles(), b.GetReplaceFiles()),
 		detailUnless(model.LetsEncrypt, first, "directory", a.GetDirectory(), b.GetDirectory()),
 		detailUnless("", first, "fallback", a.GetFallback(), b.GetFallback()),
 		detailUnless("", first, "fallback: eab", a.GetFallbackEab().GetKeyId(), b.GetFallbackEab().GetKeyId()),

@@ -92,6 +92,9 @@ func listenerTLSDetails(first bool, a, b *resourcev1.Listener) []string {
 	details := slices.Concat(
 		detailUnless("1.2", first, "ssl: min_version", version(a), version(b)),
 		detailUnless("0s", first, "ssl: hsts", duration(a.GetHsts()), duration(b.GetHsts())),
+		detailUnless(false, first, "ssl: local_ca", a.GetLocalCa() != nil, b.GetLocalCa() != nil),
+		setDetails("ssl: local_ca: domains", a.GetLocalCa().GetDomains(), b.GetLocalCa().GetDomains()),
+		setDetails("ssl: acme: replace_files", a.GetPreferAcme(), b.GetPreferAcme()),
 		detailUnless("off", first, "ssl: client_auth", mode(a), mode(b)),
 		detailUnless("none", first, "ssl: client_auth: subject_header", header(a), header(b)))
 	if !first && !bytes.Equal(a.GetClientAuth().GetCaPem(), b.GetClientAuth().GetCaPem()) {

@@ -55,8 +55,8 @@ func MayBePrivateCA(a *resourcev1.Acme) bool {
 }
 
 // ACMENames returns the sorted names that need an ACME certificate: the hosts of TLS routes, ssl.acme.hosts and
-// extra. It omits IP addresses, names covered by a certificate file or a wildcard, names that the CA cannot certify,
-// and wildcards unless their challenge is dns-01.
+// extra. It omits IP addresses, names covered by a certificate file or a wildcard, the local CA's names, names that
+// the CA cannot certify, and wildcards unless their challenge is dns-01.
 func (r *Resources) ACMENames(extra ...string) []string {
 	names, _ := r.ClassifyACMENames(extra...)
 	return names
@@ -68,14 +68,15 @@ func (r *Resources) ClassifyACMENames(extra ...string) (names, unchecked []strin
 	if r.ACME == nil {
 		return nil, nil
 	}
-	hosts := r.SecureHosts(slices.Concat(r.ACME.GetHosts(), extra)...)
-	inFiles, wildcards := make(map[string]bool), make(map[string]bool)
-	for _, c := range r.Certificates {
-		for _, name := range namesOf(c) {
-			inFiles[name] = true
-		}
-	}
-	hosts = slices.DeleteFunc(hosts, func(host string) bool { return !r.CanHaveCertificate(host) || inFiles[host] })
+	hosts := slices.DeleteFunc(r.SecureHosts(), r.localFilter())
+	hosts = slices.Concat(hosts, r.ACME.GetHosts(), extra)
+	slices.Sort(hosts)
+	inFiles := r.fileLeaves()
+	hosts = slices.DeleteFunc(slices.Compact(hosts), func(host string) bool {
+		return !r.CanHaveCertificate(host) || len(inFiles[host])+len(inFiles[WildcardOf(host)]) > 0
+	})
+
+	wildcards := make(map[string]bool)
 	for _, host := range hosts {
 		switch {
 		case !strings.HasPrefix(host, "*."):
@@ -87,17 +88,49 @@ func (r *Resources) ClassifyACMENames(extra ...string) (names, unchecked []strin
 		}
 	}
 	for _, host := range hosts { // wildcards sort before other names
-		_, parent, _ := strings.Cut(host, ".")
-		if !strings.HasPrefix(host, "*.") && !inFiles["*."+parent] && !wildcards["*."+parent] {
+		if !strings.HasPrefix(host, "*.") && !wildcards[WildcardOf(host)] {
 			names = append(names, host)
 		}
 	}
 	return names, unchecked
 }
 
-// SecureHosts returns the hosts of all TLS routes plus extra, sorted.
-func (r *Resources) SecureHosts(extra ...string) []string {
-	hosts, listeners := slices.Clone(extra), r.Listeners()
+// A Replacement is an ACME certificate for a name that a certificate file also covers.
+type Replacement struct {
+	// Due is when a third of the file's lifetime is left, or zero with ssl.acme.replace_files.
+	Due time.Time
+	// Expires is when the file expires.
+	Expires time.Time
+}
+
+// ACMEReplacements returns the names of ssl.acme.hosts that a certificate file also covers, which
+// [Resources.ACMENames] omits. Of several files, the last to expire counts.
+func (r *Resources) ACMEReplacements() map[string]Replacement {
+	hosts := r.ACME.GetHosts()
+	if len(hosts) == 0 {
+		return nil
+	}
+
+	all := make(map[string]Replacement)
+	inFiles := r.fileLeaves()
+	for _, host := range hosts {
+		for _, leaf := range slices.Concat(inFiles[host], inFiles[WildcardOf(host)]) {
+			if leaf == nil || !leaf.NotAfter.After(all[host].Expires) {
+				continue
+			}
+			next := Replacement{Expires: leaf.NotAfter}
+			if !r.ACME.GetReplaceFiles() {
+				next.Due = leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
+			}
+			all[host] = next
+		}
+	}
+	return all
+}
+
+// SecureHosts returns the hosts of all TLS routes, sorted.
+func (r *Resources) SecureHosts() (hosts []string) {
+	listeners := r.Listeners()
 	isSecure := func(name string) bool { return HasTLS(listeners[name]) }
 	for _, route := range r.Routes {
 		if route.GetTcp().GetSsl() {
@@ -115,18 +148,4 @@ func (r *Resources) SecureHosts(extra ...string) []string {
 func (r *Resources) CanHaveCertificate(host string) bool {
 	_, err := netip.ParseAddr(host)
 	return err != nil && !strings.Contains(host, "_") && (MayBePrivateCA(r.ACME) || !IsPrivateName(host))
-}
-
-// namesOf returns the host names for which all listeners serve a certificate file.
-func namesOf(c *resourcev1.Certificate) (names []string) {
-	byName := len(c.GetScopes()) == 0
-	for _, s := range c.GetScopes() {
-		if len(s.Listeners) == 0 {
-			names, byName = append(names, s.Hosts...), byName || len(s.Hosts) == 0
-		}
-	}
-	if leaf := ParseLeaf(c.GetChainPem()); leaf != nil && byName {
-		names = append(names, CertificateNames(leaf)...)
-	}
-	return names
 }

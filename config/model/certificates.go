@@ -69,8 +69,9 @@ func KeyRank(c *x509.Certificate) int {
 
 // Display names of certificate sources.
 const (
-	CertificateFromFile = "file"
-	CertificateFromACME = "acme"
+	CertificateFromFile    = "file"
+	CertificateFromACME    = "acme"
+	CertificateFromLocalCA = "local"
 )
 
 // SummarizeCertificate describes a certificate as of now. The caller fills in the nodes.

@@ -90,7 +90,9 @@ func (r *Resources) Listeners() map[string]*resourcev1.Listener {
 }
 
 // HasTLS reports whether a listener terminates TLS.
-func HasTLS(l *resourcev1.Listener) bool { return l.GetCertificate() != "" || l.GetAcme() }
+func HasTLS(l *resourcev1.Listener) bool {
+	return l.GetCertificate() != "" || l.GetAcme() || l.GetLocalCa() != nil
+}
 
 // ListenerDisplayName returns a listener's user-facing name.
 func ListenerDisplayName(resource string) string {

@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/apply/waves"
+	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
@@ -82,6 +83,7 @@ var statusCodes = []struct {
 	{replication.ErrDuplicateIdentity, codes.AlreadyExists}, // Peers.Announce relies on this code
 	{replication.ErrControlNotFound, codes.NotFound},
 	{acme.ErrNotManaged, codes.NotFound},
+	{certs.ErrNoLocalCA, codes.NotFound},
 	{store.ErrTooOld, codes.FailedPrecondition},
 	{nodes.ErrDrainRefused, codes.FailedPrecondition},
 	{catalog.ErrLimit, codes.FailedPrecondition},

@@ -73,6 +73,12 @@ func (a *accessServer) RotateSessionKey(
 	return &operatorv1.RotateSessionKeyResponse{Delivery: delivery}, nil
 }
 
+func (a *accessServer) RotateLocalCa(
+	ctx context.Context, _ *operatorv1.RotateLocalCaRequest,
+) (*operatorv1.RotateLocalCaResponse, error) {
+	return a.control.Issuer.RotateLocalCA(ctx)
+}
+
 func gossipKeySummary(s access.KeyStatus) *operatorv1.GossipKeySummary {
 	return &operatorv1.GossipKeySummary{
 		Key: s.Key, OldKey: s.Old, NewKey: s.New, Stage: s.Stage.String(), Since: sinceOf(s),

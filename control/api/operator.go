@@ -104,3 +104,12 @@ func (o *operator) RenewCertificate(
 	}
 	return &operatorv1.RenewCertificateResponse{}, nil
 }
+
+// GetLocalCa returns the local CA's certificate.
+func (o *operator) GetLocalCa(context.Context, *operatorv1.GetLocalCaRequest) (*operatorv1.GetLocalCaResponse, error) {
+	certificate, err := o.control.Issuer.LocalCA()
+	if err != nil {
+		return nil, err
+	}
+	return &operatorv1.GetLocalCaResponse{Certificate: certificate}, nil
+}

@@ -68,6 +68,14 @@ func (op *operation) rollOut(ctx context.Context, next nextRevision) (result *op
 			return op.abort(p, result), nil
 		}
 	}
+	warnings, err := op.prepareCertificates(ctx, p.resources, op.team, op.options.GetDryRun())
+	if err != nil {
+		op.fleet.Withdraw(p.target)
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	for _, warning := range warnings {
+		op.warn(warning)
+	}
 	if op.options.GetDryRun() {
 		return op.endDryRun(ctx, p.target)
 	}

@@ -32,7 +32,9 @@ func (c *Inventory) expiring() (rows []*operatorv1.CertificateSummary) {
 			}
 		}
 	}
-	for _, row := range c.fromACME(nil) {
+	issued := c.fromIssuer(nil)
+	markReplaced(rows, issued)
+	for _, row := range issued {
 		if state := row.CertificateState(); state == operatorv1.CertificateExpired || state == operatorv1.CertificateExpiring {
 			rows = append(rows, row)
 		}

@@ -36,11 +36,13 @@ type Inventory struct {
 // NewInventory returns an inventory of file-based certificates and those managed by issuer.
 func NewInventory(o Options, issuer *Issuer) *Inventory { return &Inventory{o: o, issuer: issuer} }
 
-// List returns the ACME certificates and the certificates of every revision that is active or still served,
+// List returns the issued certificates and the certificates of every revision that is active or still served,
 // sorted by name. The list of nodes serving each certificate is complete only on the leader.
 func (c *Inventory) List() []*operatorv1.CertificateSummary {
 	nodes := c.o.Presence.Nodes()
-	rows := append(c.fromFiles(nodes), c.fromACME(nodes)...)
+	files, issued := c.fromFiles(nodes), c.fromIssuer(nodes)
+	markReplaced(files, issued)
+	rows := append(files, issued...)
 	slices.SortFunc(rows, func(a, b *operatorv1.CertificateSummary) int {
 		return cmp.Or(slices.Compare(a.GetNames(), b.GetNames()), byExpiry(a, b))
 	})
@@ -112,9 +114,9 @@ func (c *Inventory) forgetExcept(used map[bundle.Digest][]string) {
 	})
 }
 
-// fromACME returns a row for each ACME certificate and for each name that has no certificate yet. A node counts
+// fromIssuer returns a row for each issued certificate and for each name that has no certificate yet. A node counts
 // as serving a certificate once it has acknowledged all store changes up to the certificate's last update.
-func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.CertificateSummary) {
+func (c *Inventory) fromIssuer(nodes []fleet.Node) (rows []*operatorv1.CertificateSummary) {
 	set, states := c.o.Store.EntrySet(), map[string]acme.State{}
 	for _, s := range c.issuer.engine.States() {
 		states[s.Name] = s
@@ -128,8 +130,9 @@ func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.Certificate
 		if leaf == nil {
 			continue
 		}
-		row := model.SummarizeCertificate(leaf, model.CertificateFromACME, c.o.Now())
+		row := model.SummarizeCertificate(leaf, sourceOf(m.GetLocal()), c.o.Now())
 		state := states[strings.TrimPrefix(e.Key, acme.CertificatePrefix)]
+		row.Covered = state.Covered
 		switch {
 		case state.Failed:
 			row.RenewalFailed, row.Reason = true, "not renewed: "+state.Describe() // pyservectl 0.3.0 matches the prefix
@@ -150,8 +153,8 @@ func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.Certificate
 	}
 	for _, s := range states {
 		row := &operatorv1.CertificateSummary{
-			Names: []string{s.Name}, Source: model.CertificateFromACME, State: string(operatorv1.CertificatePending),
-			Reason: s.Describe(),
+			Names: []string{s.Name}, Source: sourceOf(s.Local), State: string(operatorv1.CertificatePending),
+			Reason: s.Describe(), Covered: s.Covered,
 		}
 		if s.Failed {
 			row.State = string(operatorv1.CertificateFailed)
@@ -161,6 +164,34 @@ func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.Certificate
 		rows = append(rows, row)
 	}
 	return rows
+}
+
+func sourceOf(isLocal bool) string {
+	if isLocal {
+		return model.CertificateFromLocalCA
+	}
+	return model.CertificateFromACME
+}
+
+// markReplaced marks the expiring and expired files whose names all have a valid ACME certificate, which nodes serve once
+// the file has expired.
+func markReplaced(files, issued []*operatorv1.CertificateSummary) {
+	var names []string
+	for _, row := range issued {
+		if row.CertificateState() == operatorv1.CertificateValid && row.GetSource() == model.CertificateFromACME {
+			names = append(names, row.GetNames()...)
+		}
+	}
+	slices.Sort(names)
+
+	isMissing := func(name string) bool { return !model.ListsHost(names, name) }
+	for _, row := range files {
+		state := row.CertificateState()
+		isEnding := state == operatorv1.CertificateExpiring || state == operatorv1.CertificateExpired
+		if isEnding && len(row.GetNames()) > 0 && !slices.ContainsFunc(row.GetNames(), isMissing) {
+			row.Covered, row.Reason = true, "ACME certificates replace it: remove it from the config"
+		}
+	}
 }
 
 func leavesOf(section bundle.Section) []*x509.Certificate {

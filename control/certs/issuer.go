@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -29,7 +30,8 @@ import (
 // leaderPoll is the polling interval for leadership changes, which the store does not always signal.
 const leaderPoll = time.Second
 
-// Issuer obtains and renews the ACME certificates of the active revision while this control node is the leader.
+// Issuer obtains and renews the active revision's certificates, from ACME and from the local CA, while this control node
+// is the leader.
 type Issuer struct {
 	o       Options
 	engine  *acme.Engine
@@ -41,6 +43,7 @@ type Issuer struct {
 type revisionSettings struct {
 	revision *store.Snapshot
 	list     *hostList
+	localCA  []byte // the stored entry
 	settings acme.Settings
 }
 
@@ -70,6 +73,9 @@ func (i *Issuer) Renew(ctx context.Context, name string) error {
 	if _, parent, _ := strings.Cut(name, "."); slices.Contains(settings.Names, "*."+parent) {
 		hint = fmt.Sprintf("it is covered by '*.%s'", parent)
 	}
+	if _, ok := settings.Replacements[name]; ok {
+		hint = "a certificate file covers it; to order it now, set ssl.acme.replace_files: true"
+	}
 	return fmt.Errorf("%.300q: %w: %s", name, err, hint)
 }
 
@@ -79,8 +85,10 @@ func (i *Issuer) Run(ctx context.Context) {
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		changed := i.o.Store.Changed()
-		if i.o.inCharge() && i.nodesReconnected() {
-			i.lead(ctx, ticker.C)
+		// The local CA needs no nodes, and cannot disturb the original of a restored cluster.
+		i.lead(ctx, ticker.C, func() bool { return i.o.Store.IsLeader() && !i.mayOrder() }, i.engine.RunLocal)
+		if i.mayOrder() {
+			i.lead(ctx, ticker.C, i.o.inCharge, i.engine.Run, i.pollHosts)
 		}
 		select {
 		case <-changed:
@@ -89,6 +97,8 @@ func (i *Issuer) Run(ctx context.Context) {
 		}
 	}
 }
+
+func (i *Issuer) mayOrder() bool { return i.o.inCharge() && i.nodesReconnected() }
 
 // nodesReconnected reports whether the nodes, which serve the challenge responses, are back after a start or an
 // election, or have had enough time.
@@ -104,12 +114,18 @@ func (i *Issuer) nodesReconnected() bool {
 		!slices.ContainsFunc(all, func(n fleet.Node) bool { return !n.Connected })
 }
 
-func (i *Issuer) lead(ctx context.Context, tick <-chan time.Time) {
+// lead runs tasks for as long as condition holds.
+func (i *Issuer) lead(ctx context.Context, tick <-chan time.Time, condition func() bool, tasks ...func(context.Context)) {
+	if !condition() {
+		return
+	}
+
 	ctx, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { i.engine.Run(ctx) })
-	running.Go(func() { i.pollHosts(ctx) })
-	for i.o.inCharge() && ctx.Err() == nil {
+	for _, task := range tasks {
+		running.Go(func() { task(ctx) })
+	}
+	for condition() && ctx.Err() == nil {
 		select {
 		case <-i.o.Store.Changed():
 		case <-tick:
@@ -175,23 +191,28 @@ func (i *Issuer) settings() (acme.Settings, bool) {
 	if active == nil {
 		return acme.Settings{}, false
 	}
-	list := i.list.Load()
-	if known := i.current.Load(); known != nil && known.revision == active && known.list == list {
+	list, localCA := i.list.Load(), i.o.Store.Entry(store.LocalCAEntry)
+	known := i.current.Load()
+	if known != nil && known.revision == active && known.list == list && bytes.Equal(known.localCA, localCA) {
 		return known.settings, true
 	}
 	var s acme.Settings
-	if active.Bundle.Section(model.KindACME).Len() > 0 {
+	_, hasLocalCA := active.Bundle.Section(model.KindOption).Find("ssl.local_ca")
+	if hasLocalCA || active.Bundle.Section(model.KindACME).Len() > 0 {
 		resources, err := i.o.Revisions.Resources(active)
 		if err != nil {
-			i.o.Logger.Error("cannot read the active revision's ACME settings; certificates will not be renewed", "error", err)
+			i.o.Logger.Error("cannot read the active revision's TLS settings; certificates will not be renewed", "error", err)
 			return acme.Settings{}, false
 		}
-		s = settingsOf(resources, i.o.dnsProvider)
+		if resources.ACME != nil {
+			s = settingsOf(resources, i.o.dnsProvider)
+		}
+		s.Local = localOf(resources, localCA)
 		if s.List != nil && list != nil {
 			s.List.Names, s.List.Complete = resources.ACMENames(list.names...), list.complete
 		}
 	}
-	i.current.Store(&revisionSettings{active, list, s})
+	i.current.Store(&revisionSettings{active, list, localCA, s})
 	return s, true
 }
 
@@ -209,7 +230,8 @@ func settingsOf(r *model.Resources, provider func(model.DNSProvider) (dnsrecords
 	primary := newCA(m.GetDirectory(), m.GetCaPem(), m.GetEab())
 	primary.Profile = m.GetProfile()
 	s := acme.Settings{
-		Names: r.ACMENames(), Email: m.GetEmail(), CAs: []acme.CA{primary}, OrdersPerHour: m.GetOrdersPerHour(),
+		Names: r.ACMENames(), Replacements: r.ACMEReplacements(),
+		Email: m.GetEmail(), CAs: []acme.CA{primary}, OrdersPerHour: m.GetOrdersPerHour(),
 		Challenge: m.GetChallenge(), WildcardChallenge: m.GetWildcardChallenge(), DNS: acme.DNSSettings{Resolver: m.GetResolver()},
 	}
 	if m.GetHostsUrl() != "" {

@@ -110,8 +110,11 @@ func (u *update) checkCertificates() {
 			name = row.GetNames()[0]
 		}
 		message := strings.TrimSuffix(fmt.Sprintf("the certificate for %s %s: %s", name, what, row.GetReason()), ": ")
+		if row.GetCovered() {
+			severity = Warning
+		}
 		u.add(&Finding{
-			Kind: Certificate, Subject: name, Severity: severity,
+			Kind: Certificate, Subject: name, Severity: severity, Notice: row.GetCovered(),
 			Title: "The certificate for " + name + " " + title, Detail: message, Message: message,
 		})
 	}

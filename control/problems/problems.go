@@ -35,8 +35,8 @@ const (
 
 var severities = []string{Critical, Warning, Info}
 
-// Kinds of problems. RouteFailing, LockedOut, UnmatchedRequests, Gossip, SiteNotReplicated, ConfigFile
-// and Rollout can also be notices.
+// Kinds of problems. Certificate, RouteFailing, LockedOut, UnmatchedRequests, Gossip, SiteNotReplicated,
+// ConfigFile and Rollout can also be notices.
 const (
 	NoLeader          = "no_leader"
 	QuorumAtRisk      = "quorum_at_risk"

@@ -133,13 +133,16 @@ func (s *state) setRemovals(kind string, now Removals) {
 }
 
 // addEntries copies the entries of s into next, overwriting duplicate keys. Team entries are not copied, because
-// the routes in next were validated against the grants of the teams in next.
+// the routes in next were validated against the grants of the teams in next. See also [restoresLocalCA].
 func (s *state) addEntries(next *state) {
 	if s.entryChanges == 0 && next.entryChanges == 0 {
 		return // a nonzero counter would make the snapshot unreadable by 0.1.0
 	}
 	next.entryChanges = max(s.entryChanges, next.entryChanges) + 1
 	current := s.kept.without([]string{TeamPrefix})
+	if restoresLocalCA(current.value(LocalCAEntry), next.kept.value(LocalCAEntry)) {
+		current = current.with(Entry{Key: LocalCAEntry})
+	}
 	out := slices.Clone(current)
 	for _, e := range next.kept {
 		if _, known := current.find(e.Key); !known {

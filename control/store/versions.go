@@ -40,6 +40,9 @@ const (
 	sessionVersion = 10
 )
 
+// localCAVersion is the first command version that supports the local CA.
+const localCAVersion = 11
+
 // versions maps each action to the command version it requires. Increment the highest supported version when
 // adding an action, or a field that older control nodes must not ignore.
 type versions struct {
@@ -83,6 +86,9 @@ func (v versions) of(c *storev1.Command) uint32 {
 	}
 	if strings.HasPrefix(c.GetPutEntry().GetEntry().GetKey(), SessionPrefix) {
 		return sessionVersion
+	}
+	if c.GetPutEntry().GetEntry().GetKey() == LocalCAEntry {
+		return localCAVersion
 	}
 	if skipsNumbers(c) {
 		return gapsVersion

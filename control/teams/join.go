@@ -42,6 +42,9 @@ func (s State) Join(changed string) (*model.Resources, []Problem) {
 	if FirstError(j.problems) != nil {
 		return nil, j.problems
 	}
+	if changed != "" && s[changed] != nil {
+		j.warnOfUncertifiedHosts(s[changed].Resources)
+	}
 	if j.cluster.defaultsUsed {
 		maps.Copy(j.out.Files, cluster.DefaultAccess.Files)
 	}
@@ -117,6 +120,19 @@ func (j *joiner) warnOfTCPRoutes(r *model.Resources) {
 					j.warnf(name, "the cluster's TCP route %q intercepts connections for %s on listener %s",
 						tcp, host, model.ListenerDisplayName(l))
 				}
+			}
+		}
+	}
+}
+
+// warnOfUncertifiedHosts warns about a team's TLS hosts that the cluster's config gives no certificate.
+func (j *joiner) warnOfUncertifiedHosts(r *model.Resources) {
+	hosts := j.out.UncertifiedHosts(r.Routes)
+	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
+		for _, host := range r.Routes[name].GetHosts() {
+			if i, found := slices.BinarySearch(hosts, host); found {
+				hosts = slices.Delete(hosts, i, i+1)
+				j.warnf(name, "no certificate covers %s: clients will reject the connection; ask an admin to add one", host)
 			}
 		}
 	}

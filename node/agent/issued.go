@@ -162,7 +162,7 @@ func changed(before, next map[string][]byte, prefix string) bool {
 func (a *Agent) useCertificates() error {
 	var all []certificates.Pair
 	return errors.Join(decodeIssued(a.issued.entries, certificatePrefix, func(m *fleetv1.IssuedCertificate) {
-		all = append(all, certificates.Pair{Chain: m.GetChainPem(), Key: m.GetKeyPem()})
+		all = append(all, certificates.Pair{Chain: m.GetChainPem(), Key: m.GetKeyPem(), Local: m.GetLocal()})
 	}), a.options.Node.SetIssuedCertificates(all))
 }
 

@@ -20,6 +20,7 @@ type Certificate struct {
 	// onlyScoped means that the certificate is served only for its scopes: not by its names, and not as the default.
 	onlyScoped bool
 	scopes     []*scope
+	local      bool // issued by the local CA
 	// identity is the hash of the certificate chain.
 	identity [sha256.Size]byte
 	// served caches the TLS config of the last handshake.
@@ -44,6 +45,9 @@ func Parse(chain, key []byte) (*Certificate, error) {
 
 // Leaf returns the leaf certificate. The caller must not modify it.
 func (c *Certificate) Leaf() *x509.Certificate { return c.pair.Leaf }
+
+// IsLocal reports whether the cluster's local CA issued the certificate.
+func (c *Certificate) IsLocal() bool { return c.local }
 
 // isValidAt reports whether now is within the certificate's validity period.
 func (c *Certificate) isValidAt(now time.Time) bool {

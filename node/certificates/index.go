@@ -28,6 +28,11 @@ func NewIndex(certificates []*Certificate) *Index {
 		if c.onlyScoped {
 			continue
 		}
+		if c.local {
+			for _, ip := range c.Leaf().IPAddresses {
+				x.exact[ip.String()] = append(x.exact[ip.String()], c)
+			}
+		}
 		for _, name := range c.names {
 			if parent, isWildcard := strings.CutPrefix(name, "*."); isWildcard {
 				x.below[parent] = append(x.below[parent], c)

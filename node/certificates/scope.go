@@ -83,6 +83,13 @@ func (s *Selector) assigned(host string) []*Certificate {
 	return all
 }
 
+// isAssignedByListener reports whether the scopes that match host name the listener. ACME does not replace their
+// certificates.
+func (s *Selector) isAssignedByListener(host string) bool {
+	scopes := s.files.scopesFor(s.settings.Listener, host)
+	return len(scopes) > 0 && len(scopes[0].listeners) > 0
+}
+
 func (c *Certificate) covers(host string) bool { return c.Leaf().VerifyHostname(host) == nil }
 
 // IsMisdirected reports whether a request's host and its connection's server name, both in lower case, match

@@ -1,15 +1,19 @@
 package certificates
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"iter"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/clientauth"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // Settings holds a listener's TLS settings. The zero value means TLS 1.2 or later, without client
@@ -21,6 +25,10 @@ type Settings struct {
 	MinVersion uint16
 	// Clients holds the rules for client certificates. It may be nil.
 	Clients *clientauth.Rules
+	// LocalCA is nil if the listener serves no certificates from the local CA.
+	LocalCA *resourcev1.LocalCa
+	// PreferACME lists the sorted names for which a valid ACME certificate takes precedence over files.
+	PreferACME []string
 }
 
 // Selector selects certificates for one listener of a generation.
@@ -99,27 +107,71 @@ func (s *Selector) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	return withALPNFallback(s.serve(c, hello, now), hello.SupportedProtos), nil
 }
 
-// find returns the best certificate for a client, or nil if there are none. If a scope matches, no other
-// certificate is considered. Certificates from files take precedence over issued ones. A certificate outside its
-// validity period is used only if no other matches the name.
+// find returns the best certificate for a client, or nil if there are none. Files take precedence over ACME, except
+// for [Settings.PreferACME], and ACME over the local CA. A certificate outside its validity period is used only if no
+// other matches the name.
 func (s *Selector) find(hello *tls.ClientHelloInfo, now time.Time) *Certificate {
-	host, issued := strings.ToLower(hello.ServerName), s.store.issued.Load()
+	host := strings.ToLower(hello.ServerName)
+	acme, local := s.issued()
 	unnamed := *hello
 	unnamed.ServerName = "" // names are matched by the index
 	best := choice{hello: &unnamed, now: now}
-	if assigned := s.assigned(host); assigned != nil {
-		best.from(slices.Values(assigned))
+
+	if s.prefersACME(host) && best.from(acme.index.find(host)) {
 		return best.certificate
 	}
-	for _, candidates := range []iter.Seq[*Certificate]{s.files.find(host), issued.index.find(host)} {
-		if best.from(candidates) {
-			return best.certificate
+	if assigned := s.assigned(host); assigned != nil {
+		if !best.from(slices.Values(assigned)) && !s.isAssignedByListener(host) {
+			best.from(acme.index.find(host))
 		}
+		return best.certificate
 	}
-	if best.certificate == nil && !best.from(slices.Values(s.fallbacks)) && best.certificate == nil {
-		best.certificate = issued.fallback
+
+	if best.from(s.files.find(host)) || best.from(acme.index.find(host)) || best.from(local.index.find(host)) {
+		return best.certificate
 	}
-	return best.certificate
+	if best.certificate != nil {
+		return best.certificate
+	}
+
+	// The local CA's certificates are served only for their names, which should stay private, and to clients that
+	// send no name.
+	if host != "" {
+		local = issuedSet{}
+	}
+	if local.fallback != nil && best.from(local.index.find(localAddress(hello))) {
+		return best.certificate
+	}
+	best.from(slices.Values(s.fallbacks))
+	if local.fallback != nil && len(local.fallback.names) == 0 { // for an IP address, which NAT may have changed
+		return cmp.Or(best.certificate, local.fallback)
+	}
+	return cmp.Or(best.certificate, acme.fallback, local.fallback)
+}
+
+// issued returns the issued certificates that the listener serves.
+func (s *Selector) issued() (acme, local issuedSet) {
+	all := s.store.issued.Load()
+	if s.settings.LocalCA == nil {
+		return all.acme, issuedSet{}
+	}
+	return all.acme, all.local
+}
+
+func (s *Selector) prefersACME(host string) bool {
+	return model.ListsHost(s.settings.PreferACME, host) && !s.isAssignedByListener(host)
+}
+
+// localAddress returns the IP address to which a client has connected, or "".
+func localAddress(hello *tls.ClientHelloInfo) string {
+	if hello.Conn == nil {
+		return ""
+	}
+	address, err := netip.ParseAddrPort(hello.Conn.LocalAddr().String())
+	if err != nil {
+		return ""
+	}
+	return address.Addr().Unmap().String()
 }
 
 // choice tracks the best certificate found so far.

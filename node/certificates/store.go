@@ -32,10 +32,15 @@ type Store struct {
 
 // issued holds the certificates issued by the control node.
 type issued struct {
+	pairs       []issuedPair
+	acme, local issuedSet
+}
+
+// issuedSet holds the certificates from one source.
+type issuedSet struct {
 	index *Index
-	pairs []issuedPair
-	// fallback is the certificate whose name sorts first, so that all nodes make the same choice. It is nil
-	// if there are no certificates.
+	// fallback is the certificate whose name sorts first, so that all nodes make the same choice. A certificate
+	// for an IP address has no name. It is nil if there are no certificates.
 	fallback *Certificate
 }
 
@@ -45,7 +50,10 @@ type issuedPair struct {
 }
 
 // Pair is a PEM certificate chain, leaf first, and its PEM private key.
-type Pair struct{ Chain, Key []byte }
+type Pair struct {
+	Chain, Key []byte
+	Local      bool // issued by the local CA
+}
 
 // NewStore returns an empty store. Until SetSecrets, its session tickets are valid only in this process.
 func NewStore() *Store {
@@ -85,6 +93,7 @@ func (s *Store) SetIssued(pairs []Pair) error {
 				problems = append(problems, fmt.Errorf("issued certificate %d: %w", i+1, err))
 				continue
 			}
+			certificate.local = pair.Local
 			known = issuedPair{pair, certificate}
 		}
 		next = append(next, known)
@@ -102,13 +111,23 @@ func (s *Store) Issued() (all []*Certificate) {
 }
 
 func newIssued(pairs []issuedPair) *issued {
-	all := make([]*Certificate, len(pairs))
-	for i, p := range pairs {
-		all[i] = p.certificate
+	var acme, local []*Certificate
+	for _, p := range pairs {
+		if p.Local {
+			local = append(local, p.certificate)
+		} else {
+			acme = append(acme, p.certificate)
+		}
 	}
-	made := &issued{index: NewIndex(all), pairs: pairs}
+	return &issued{pairs: pairs, acme: newIssuedSet(acme), local: newIssuedSet(local)}
+}
+
+func newIssuedSet(all []*Certificate) issuedSet {
+	set := issuedSet{index: NewIndex(all)}
 	if len(all) > 0 {
-		made.fallback = slices.MinFunc(all, func(a, b *Certificate) int { return cmp.Or(slices.Compare(a.names, b.names), compare(a, b)) })
+		set.fallback = slices.MinFunc(all, func(a, b *Certificate) int {
+			return cmp.Or(slices.Compare(a.names, b.names), compare(a, b))
+		})
 	}
-	return made
+	return set
 }

@@ -105,6 +105,7 @@ func handshakeEffect(before, after *Listener, host []byte) fleetv1.ReplayEffect 
 	switch {
 	case before.TLS != after.TLS:
 		return fleetv1.ReplayEffect_REPLAY_EFFECT_WRONG_PROTOCOL
+	case after.TLS && after.Certificates.IsLocal(string(host)) && after.Table.Routes.HasHost(host):
 	case before.TLS && before.Certificates.Covers(string(host)) && !after.Certificates.Covers(string(host)):
 		return fleetv1.ReplayEffect_REPLAY_EFFECT_UNCERTIFIED
 	}

@@ -90,10 +90,8 @@ func coverageOf(r *model.Resources, now time.Time) (c coverage) {
 	for _, host := range r.SecureHosts() {
 		c.secure[host] = true
 	}
-	if r.ACME != nil {
-		for _, name := range r.ACMENames() {
-			c.valid[name] = true
-		}
+	for _, name := range append(r.ACMENames(), r.LocalNames()...) {
+		c.valid[name] = true
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(r.Certificates)) {
@@ -126,7 +124,8 @@ type certificateChange struct {
 
 // compareCertificates returns nil if the change can take no certificate away.
 func (c *Change) compareCertificates(now time.Time) *certificateChange {
-	if !c.certificatesChanged && (c.before.ACME == nil) == (c.after.ACME == nil) || !c.hasTLS {
+	sameIssuers := (c.before.ACME == nil) == (c.after.ACME == nil) && equal(c.before.LocalCA(), c.after.LocalCA())
+	if !c.certificatesChanged && sameIssuers || !c.hasTLS {
 		return nil
 	}
 	change := &certificateChange{before: coverageOf(c.before, now), after: coverageOf(c.after, now)}

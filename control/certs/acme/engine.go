@@ -2,6 +2,7 @@ package acme
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"sync"
 	"time"
@@ -34,6 +35,7 @@ type Engine struct {
 	clients      map[CA]*caClient
 	names        map[string]*nameState
 	settings     Settings // of the last pass
+	onlyLocal    bool
 	jobs, checks queue
 	// pacedUntil is the earliest time of the next order for a listed name. Until then, the other names that wait
 	// for the pace need no job.
@@ -50,6 +52,8 @@ type nameState struct {
 	certificate []byte // the stored entry that origin and renewal were derived from
 	origin      origin
 	renewal     renewal
+	localEntry  []byte // the stored entry that localLeaf was parsed from
+	localLeaf   *x509.Certificate
 
 	need      need
 	check     checkState
@@ -81,7 +85,16 @@ func New(o Options) *Engine {
 
 // Run obtains and renews certificates until ctx is canceled. The caller must cancel ctx when this control
 // node loses leadership. Run may be called again after it returns.
-func (e *Engine) Run(ctx context.Context) {
+func (e *Engine) Run(ctx context.Context) { e.run(ctx, false) }
+
+// RunLocal is like [Engine.Run], but handles only the names of the local CA. It contacts no ACME server or DNS provider.
+func (e *Engine) RunLocal(ctx context.Context) { e.run(ctx, true) }
+
+func (e *Engine) run(ctx context.Context, onlyLocal bool) {
+	e.mu.Lock()
+	e.onlyLocal = onlyLocal
+	e.mu.Unlock()
+
 	var jobs sync.WaitGroup
 	defer e.reset()
 	defer jobs.Wait()
@@ -109,7 +122,7 @@ func (e *Engine) Wake() {
 }
 
 // ErrNotManaged is returned by [Engine.Renew] for a name that is not in the settings.
-var ErrNotManaged = errors.New("certificate is not managed by ssl.acme")
+var ErrNotManaged = errors.New("certificate is not managed by ssl.acme or ssl.local_ca")
 
 // Renew schedules an immediate order for a name and resets its backoff. It does not wait for the order or
 // interrupt one that is in progress.
@@ -118,7 +131,7 @@ func (e *Engine) Renew(ctx context.Context, name string) error {
 	e.mu.Lock()
 	need := e.knownNames(settings)[name]
 	e.mu.Unlock()
-	if need != configured && need != listed {
+	if need == unneeded || need == overLimit {
 		return ErrNotManaged
 	}
 	stored, order := e.entry(orderPrefix+name), &storev1.AcmeOrder{}

@@ -48,9 +48,12 @@ func (e *Engine) runJob(parent context.Context, name string, need need, settings
 		j.progress.Reset()
 		e.options.Logger.Error("restarting a certificate order", "name", name, "error", err)
 	}
-	run := j.retire
-	if need != unneeded {
-		run = j.renew
+	run := j.renew
+	switch need {
+	case unneeded:
+		run = j.retire
+	case local:
+		run = j.renewLocal
 	}
 	err := run(context.WithValue(ctx, lastResponseKey{}, j.response))
 	retry, rescheduled := errors.AsType[*rescheduleError](err)

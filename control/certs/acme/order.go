@@ -233,14 +233,19 @@ func (j *job) storeCertificate(ctx context.Context, issued rfc8555.Certificate, 
 	}
 	j.ca.resume()
 	j.setRenewal(j.applyRenewalInfo(defaultRenewal(leaf, j.clock.now(), 0), leaf, issued.RenewalInfo))
+	j.reportIssued(j.name, leaf, j.cert != nil)
+	return j.orderEntry.write(ctx, nil)
+}
+
+// reportIssued logs a new certificate and adds it to the journal.
+func (e *Engine) reportIssued(name string, leaf *x509.Certificate, isRenewal bool) {
 	verb := "issued"
-	if j.cert != nil {
+	if isRenewal {
 		verb = "renewed"
 	}
 	text := fmt.Sprintf("%s by %s, valid until %s", verb, leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateTime))
-	j.options.Journal.Add(journal.CertificateIssued, j.name, text)
-	j.options.Logger.Info("certificate "+text, "name", j.name)
-	return j.orderEntry.write(ctx, nil)
+	e.options.Journal.Add(journal.CertificateIssued, name, text)
+	e.options.Logger.Info("certificate "+text, "name", name)
 }
 
 // checkChain verifies that a downloaded chain matches the name and key. It returns the leaf and the re-encoded chain.

@@ -28,9 +28,10 @@ type need int
 
 const (
 	unneeded   need = iota // only store entries remain
-	configured             // in Settings.Names
+	configured             // in Settings.Names, or a due replacement
+	local                  // in Settings.Local
 	listed                 // in Settings.List
-	overLimit              // listed, but beyond maxStoredNames
+	overLimit              // listed or local, but beyond maxStoredNames
 )
 
 // Job priorities, highest first.
@@ -42,7 +43,7 @@ const (
 
 func priorityOf(need need, hasCertificate bool) int {
 	switch {
-	case hasCertificate && need != unneeded:
+	case need == local, hasCertificate && need != unneeded:
 		return priorityRenewal
 	case need == configured:
 		return priorityConfigured
@@ -84,6 +85,11 @@ func (e *Engine) startDue(ctx context.Context, jobs *sync.WaitGroup) (next time.
 		e.pacedUntil = time.Time{}
 	}
 	e.settings, next = settings, maxIdle
+	for _, r := range settings.Replacements {
+		if r.Due.After(now) {
+			next = min(next, r.Due.Sub(now))
+		}
+	}
 	for name, need := range e.knownNames(settings) {
 		n := e.names[name]
 		if n == nil {
@@ -104,11 +110,13 @@ func (e *Engine) startDue(ctx context.Context, jobs *sync.WaitGroup) (next time.
 		}
 		at := n.notBefore
 		switch {
-		case need == overLimit:
+		case need == overLimit, e.onlyLocal && need != local:
 			continue
 		case at.After(now):
 		case need == unneeded:
 			at = e.retireAt(name)
+		case need == local:
+			at = e.renewLocalAt(name, n, settings.Local, now)
 		default:
 			at = e.renewAt(name, n, settings.CAs, digest, now)
 		}
@@ -171,6 +179,15 @@ func (e *Engine) knownNames(settings Settings) map[string]need {
 	for _, name := range settings.Names {
 		known[name] = configured
 	}
+	now := e.clock.now()
+	for name, r := range settings.Replacements {
+		if !r.Due.After(now) {
+			known[name] = configured
+		}
+	}
+	if settings.Local != nil {
+		addWithinLimit(known, settings.Local.Names, local)
+	}
 	if settings.List != nil {
 		delete(known, checkName)
 		e.addListed(known, settings.List)
@@ -182,22 +199,27 @@ func (e *Engine) knownNames(settings Settings) map[string]need {
 	return known
 }
 
-// addListed adds a list's names to known. An incomplete list also claims every stored name that is not yet retired.
-func (e *Engine) addListed(known map[string]need, list *List) {
-	for _, name := range list.Names {
+// addWithinLimit adds the names that have no other need to known.
+func addWithinLimit(known map[string]need, names []string, as need) {
+	for _, name := range names {
 		switch need, stored := known[name]; {
-		case need == configured:
+		case need != unneeded:
 		case stored || len(known) < maxStoredNames:
-			known[name] = listed
+			known[name] = as
 		default:
 			known[name] = overLimit
 		}
 	}
+}
+
+// addListed adds a list's names to known. An incomplete list also claims every stored name that is not yet retired.
+func (e *Engine) addListed(known map[string]need, list *List) {
+	addWithinLimit(known, list.Names, listed)
 	if list.Complete {
 		return
 	}
 	for name, need := range known {
-		if need == unneeded && !strings.HasPrefix(name, "*.") && e.retireAt(name).IsZero() {
+		if need == unneeded && !strings.HasPrefix(name, "*.") && e.retireAt(name).IsZero() && !e.hasLocal(name) {
 			known[name] = listed
 		}
 	}

@@ -14,6 +14,10 @@ type State struct {
 	Name string
 	// Issued reports whether a certificate has been issued.
 	Issued bool
+	// Local reports whether the name belongs to the local CA.
+	Local bool
+	// Covered reports whether an unexpired certificate file covers the name.
+	Covered bool
 	// Failed reports whether the last attempt failed.
 	Failed bool
 	// Waiting reports whether a listed name has failed its pre-check, or does not fit in the store.
@@ -57,9 +61,21 @@ func (e *Engine) States() []State {
 		if at := storedDeadline(order.GetNextAttempt(), now); at.After(now) {
 			s.Next = at
 		}
+		file, hasFile := settings.Replacements[name]
+		s.Local = known[name] == local
+		s.Covered = now.Before(file.Expires)
+		var localErr error
+		if s.Local {
+			localErr = settings.Local.check(name, now)
+		}
+
 		switch {
+		case localErr != nil:
+			s.Failed, s.Reason = true, localErr.Error()
 		case known[name] == unneeded && !s.Issued:
 			continue
+		case known[name] == unneeded && hasFile:
+			s.Reason = "not renewed while a certificate file covers the name, until " + file.Due.Format(time.DateOnly)
 		case known[name] == unneeded:
 			if s.Reason = "not used by any route"; settings.List != nil {
 				s.Reason = "not in the config or listed by hosts_url"
