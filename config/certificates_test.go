@@ -147,7 +147,10 @@ func TestHostWithoutCertificate(t *testing.T) {
 	const at = "2: ssl: warning: no certificate covers "
 	const advice = ": clients will reject the connection; add one to ssl.certificates"
 	wantProblems(t, document("A.example, c.example", ""), files, at+"c.example"+advice)
-	wantProblems(t, document("b.example, c.d.b.example, 10.0.0.1", ""), files, at+"10.0.0.1 and 2 more hosts"+advice)
+	wantProblems(t, document("b.example, c.d.b.example, 10.0.0.1", ""), files,
+		at+"10.0.0.1, b.example, c.d.b.example"+advice+", or set ssl.local_ca: true")
+	wantProblems(t, document("c.example, d.example, e.example, f.example, g.example, h.example", ""), files,
+		at+"c.example, d.example, e.example, f.example, g.example and 1 more host"+advice)
 }
 
 // inUTF16 encodes text with a byte order mark, like PowerShell's ">".

@@ -163,6 +163,7 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"listener":        table(t, listenersSection),
 		"tcp":             table(t, tcpSection),
 		"tcp_timeouts":    table(t, tcpTimeoutsSection),
+		"local_ca":        table(t, localCASection),
 		"acme":            table(t, acmeSection),
 		"acme_fallback":   table(t, fallbackCASection),
 		"acme_dns":        table(t, acmeDNSSection),

@@ -98,6 +98,17 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 
 const singleMachineACME = "to get certificates on a single machine, use `pyserve run FILE`"
 
+// issuerKeys returns the config's keys that need a control node to issue certificates.
+func issuerKeys(r *model.Resources) (keys []string) {
+	if r.ACME != nil {
+		keys = append(keys, "ssl.acme")
+	}
+	if r.LocalCA() != nil {
+		keys = append(keys, "ssl.local_ca")
+	}
+	return keys
+}
+
 func (p *nodeProcess) serveFile(
 	ctx context.Context, local *localDiscovery, file configsource.Source, revision uint64, logger *slog.Logger,
 ) error {
@@ -109,12 +120,12 @@ func (p *nodeProcess) serveFile(
 	if err != nil {
 		return err
 	}
-	if resources.ACME != nil {
+	for _, key := range issuerKeys(resources) {
 		if resources.Listener.GetCertificate() == "" {
-			return fmt.Errorf("%s: ssl.acme: requires a control node; %s. Alternatively, set ssl.cert_file and ssl.key_file",
-				file, singleMachineACME)
+			return fmt.Errorf("%s: %s: requires a control node; %s. Alternatively, set ssl.cert_file and ssl.key_file",
+				file, key, singleMachineACME)
 		}
-		logger.Warn(file.String() + ": ssl.acme: ignored on a standalone node; " + singleMachineACME)
+		logger.Warn(file.String() + ": " + key + ": ignored on a standalone node; " + singleMachineACME)
 	}
 	b, err := bundle.Encode(resources)
 	if err != nil {

@@ -130,7 +130,7 @@ func TestIssuedCertificatesNeedNoNewSelector(t *testing.T) {
 	if _, err := connect(t, s, &tls.Config{}); err == nil {
 		t.Error("a handshake without a certificate")
 	}
-	pairs := []Pair{{first.ChainPEM, first.KeyPEM}, {second.ChainPEM, []byte("broken")}}
+	pairs := []Pair{{Chain: first.ChainPEM, Key: first.KeyPEM}, {Chain: second.ChainPEM, Key: []byte("broken")}}
 	if err := store.SetIssued(pairs); err == nil || !strings.Contains(err.Error(), "issued certificate 2") {
 		t.Errorf("%v", err)
 	}
