@@ -81,6 +81,7 @@ var documentSection = section[*reader, documentSettings]{
 			Read: func(r *reader, v value, _ *documentSettings) { r.legacy.Security(v) }},
 		{Name: "version", Use: syntax.Unused, Note: "the version is ignored"},
 		{Name: "reverse_proxy", Use: syntax.Misplaced, Note: "move it under server"},
+		{Name: "assertions", Use: syntax.Misplaced, Note: "move it under server"},
 		{Name: "tcp", Use: syntax.Misplaced, Note: "move it under server"},
 		{Name: "trusted_proxies", Use: syntax.Misplaced, Note: "move it under server"},
 		{Name: "host", Use: syntax.Misplaced, Note: "move it under server"},
@@ -107,6 +108,7 @@ type serverSettings struct {
 	defaults       option[*entry]
 	routes         option[*routeSet]
 	tcp            tcpRoutes
+	assertions     []assertionSettings
 	redirects      []legacy.Redirect
 }
 
@@ -158,6 +160,10 @@ var serverSection = section[*reader, serverSettings]{
 		{Name: "rollout", Form: "section",
 			Doc:  "the rollout strategy for new configs; see [rollouts](../guides/rollouts.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.rollout.Take(v, rolloutDecoder{r.Reader}.decode) }},
+		{Name: "assertions", Since: 5, Form: "list of assertions", Default: "[]",
+			Doc: "requests that must get the expected response before a config or a deploy takes effect; " +
+				"see [assertions](../guides/assertions.md)",
+			Read: func(r *reader, v value, s *serverSettings) { s.assertions = assertionDecoder{r.fileReader}.list(v) }},
 		{Name: "defaults", Form: "route options", Doc: "default options for routes that do not set them",
 			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
 		{Name: "reverse_proxy", Form: "list of routes", Default: "[]", Doc: "the routes, which map requests to backends",
@@ -230,6 +236,7 @@ func (r *reader) decode(top value) *model.Resources {
 	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
 	sslDecoder{r.fileReader}.checkLocalCA(&d.ssl.Value, out)
 	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, out)
+	assertionDecoder{r.fileReader}.add(d.server.assertions, d.team.IsSet() || r.Tolerates(ForTeam), out)
 	out.Secrets, out.ControlSecrets, out.Guards.Syntax = r.secrets, r.controlSecrets, r.Newest
 	if r.ErrorCount() == 0 && !hasRoute {
 		r.rejectEmpty(top)

@@ -46,12 +46,14 @@ func TeamOf(document []byte) (team string, line int) {
 
 // checkTeamKeys reports each setting that a team's config must not contain. subject describes the config.
 func (r *reader) checkTeamKeys(top value, subject string) {
-	const message = "is reserved for the cluster's config: %s may contain only server.reverse_proxy and server.defaults"
+	const message = "is reserved for the cluster's config: %s may contain only server.reverse_proxy, " +
+		"server.defaults and server.assertions"
 	for name, v := range top.Entries() {
 		switch key := name.Value; {
 		case key == "server":
 			for name, v := range v.Entries() {
-				if name.Value != "reverse_proxy" && name.Value != "defaults" && serverSection.HasKey(name.Value) {
+				allowed := name.Value == "reverse_proxy" || name.Value == "defaults" || name.Value == "assertions"
+				if !allowed && serverSection.HasKey(name.Value) {
 					r.Errorf(syntax.PlaceOf(name, v.Step), message, subject)
 				}
 			}

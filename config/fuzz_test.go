@@ -58,6 +58,8 @@ func FuzzParse(f *testing.F) {
 	} {
 		f.Add([]byte(routeEntry(policies)))
 	}
+	f.Add([]byte(withAssertions(`["ws://[::1]:1/é?é#a", {url: "http://a/", status: [200, 3xx], client: "::1", ` +
+		`contains: a, headers: {A: {file: b}}, response_headers: {C: true}}]`)))
 	f.Add([]byte("server: {proxy_protocol: true, trusted_proxies: [::1], reverse_proxy: [{}]}"))
 	for _, locations := range []string{
 		`{"=/a": {return: 204}, "~^/v(?P<n>[0-9]+)/": {proxy_pass: "http://b/{n}", headers: ["A: {n}"]}, ` +

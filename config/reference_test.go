@@ -173,6 +173,7 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"dns_update":      table(t, dnsUpdateSection),
 		"tracing":         table(t, tracingSection),
 		"rollout":         table(t, rolloutSection),
+		"assertion":       table(t, assertionSection),
 		"extension":       table(t, legacy.ExtensionSection),
 		"location":        table(t, legacy.LocationSection),
 		"unused-files":    keysThat(legacy.LocationSection, syntax.Unused),

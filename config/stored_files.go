@@ -6,6 +6,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/syntax"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -18,6 +19,7 @@ func StoredFiles(document []byte, made *model.Resources) map[string][]byte {
 	}
 	stored, routes := storedFiles{}, model.RoutesByKey(made.Routes) // index by key, because names may differ across versions
 	parseNames(document, func(names *model.Resources) bool {
+		stored.restoreAssertions(names.Assertions, made.Assertions)
 		return eachMarked(names, made, routes, model.AnyContent, func(name, value model.Marked) {
 			stored.restore(name.Value(), value, made)
 		})
@@ -102,6 +104,17 @@ func (f storedFiles) restore(name string, marked model.Marked, made *model.Resou
 	case resourcev1.Content_CONTENT_SECRET:
 		if isFileMarker(name) && len(value) > len(f[name]) { // prefer a body: header values are trimmed
 			f[name] = []byte(value)
+		}
+	}
+}
+
+// restoreAssertions records the files behind the secret headers of made. names holds their placeholders.
+func (f storedFiles) restoreAssertions(names, made []*fleetv1.Assertion) {
+	for i := range min(len(names), len(made)) {
+		for j := range min(len(names[i].Headers), len(made[i].Headers)) {
+			if name := names[i].Headers[j].Value; isFileMarker(name) && f[name] == nil {
+				f[name] = []byte(made[i].Headers[j].Value)
+			}
 		}
 	}
 }

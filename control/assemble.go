@@ -124,6 +124,7 @@ func (c *Control) assembleDeploy(ledger *traffic.Ledger) {
 		return c.Issuer.PrepareLocal(ctx, next, team, dryRun)
 	}
 	c.Rollouts = apply.NewRollouts(do, c.activator, c.Waves)
+	c.Deploys.Assertions = c.Rollouts.Assertions
 }
 
 func (c *Control) assembleCatalog(tracker *waves.Tracker, ledger *traffic.Ledger) {

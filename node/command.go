@@ -1,6 +1,8 @@
 package node
 
 import (
+	"bytes"
+	"context"
 	"errors"
 	"iter"
 	"time"
@@ -8,13 +10,15 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/node/assertion"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/report"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Execute runs a command from the control node and returns its result.
+// Execute runs a command from the control node and returns its result. For assertions, which
+// take long, use [Node.RunAssertions].
 func (n *Node) Execute(command *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	switch {
 	case command.GetDrain() != nil:
@@ -106,6 +110,36 @@ func (n *Node) Replay(release *fleetv1.Release) (*fleetv1.Replay, error) {
 	}
 	defer live.unpin()
 	return report.Replay(live.view(), next.view(), n.recent), nil
+}
+
+// RunAssertions runs a command's assertions and calls respond with the result. It may return later, since
+// it waits for the requests that have timed out.
+func (n *Node) RunAssertions(ctx context.Context, command *fleetv1.NodeCommand, respond func(*fleetv1.NodeResult)) {
+	m := command.GetAssertions()
+	result := &fleetv1.NodeResult{Id: command.GetId(), Assertions: &fleetv1.AssertionOutcomes{}}
+	n.mu.Lock()
+	g := n.live.Load()
+	if digest := m.GetPrepared(); len(digest) > 0 && !g.hasDigest(digest) {
+		if g = n.prepared; !g.hasDigest(digest) {
+			g = nil
+		}
+	}
+	pinned := g != nil && g.pin()
+	n.mu.Unlock()
+	if !pinned {
+		respond(result)
+		return
+	}
+
+	defer g.unpin()
+	assertion.Run(ctx, n.proxy, g.view().Listeners, m, func(outcomes []*fleetv1.AssertionOutcome) {
+		result.Assertions.Outcomes = outcomes
+		respond(result)
+	})
+}
+
+func (g *Generation) hasDigest(digest []byte) bool {
+	return g != nil && bytes.Equal(g.release.GetDigest(), digest)
 }
 
 // Sample returns the node's cumulative counters, in total and for the given number of busiest routes.

@@ -30,6 +30,8 @@ type localDiscovery struct {
 	upgrading bool
 	// dockerResponded is closed once Docker has responded or failed.
 	dockerResponded chan struct{}
+	// served holds the assertions of the served config. It is nil until the first is served.
+	served *model.Resources
 
 	mu       sync.Mutex // guards the fields below
 	backends map[string]*resourcev1.Backend
@@ -65,8 +67,11 @@ func (d *localDiscovery) run(ctx context.Context) {
 }
 
 // apply fetches the endpoint lists for b and then activates b. If a newly added discovery source is unreachable,
-// apply fails unless the node has no other config to serve.
-func (d *localDiscovery) apply(ctx context.Context, release *fleetv1.Release, b *bundle.Bundle) (err error) {
+// apply fails unless the node has no other config to serve. It also fails if test, which is called once b is
+// prepared, does.
+func (d *localDiscovery) apply(
+	ctx context.Context, release *fleetv1.Release, b *bundle.Bundle, test func() error,
+) (err error) {
 	next := endpointlist.Backends(b)
 	if err := d.check(b, next); err != nil {
 		return err
@@ -93,10 +98,15 @@ func (d *localDiscovery) apply(ctx context.Context, release *fleetv1.Release, b 
 	}
 	d.pass()
 	generation, err := d.node.Prepare(release, b)
-	if err == nil {
-		d.node.Apply(generation)
+	if err != nil {
+		return err
 	}
-	return err
+	if err := test(); err != nil {
+		d.node.Discard(generation)
+		return err
+	}
+	d.node.Apply(generation)
+	return nil
 }
 
 // check returns an error if b uses a discovery source that is not configured, or if a backend points to the

@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/source"
+	"github.com/pyserve/pyserve/control/assertion"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -135,9 +136,42 @@ func (p *nodeProcess) serveFile(
 		return err
 	}
 	digest := b.Digest()
-	if err := local.apply(ctx, &fleetv1.Release{Revision: revision, Digest: digest[:]}, b); err != nil {
+	test := func() error { return local.test(ctx, c, resources, digest[:], logger) }
+	if err := local.apply(ctx, &fleetv1.Release{Revision: revision, Digest: digest[:]}, b, test); err != nil {
 		return err
 	}
+	local.served = &model.Resources{Assertions: resources.Assertions}
 	logger.Info("serving", "file", file.String(), "listen", local.node.ListenAddress(), "digest", digest.Short())
 	return nil
+}
+
+// test runs the assertions of a prepared config, unless the node is starting. It returns an error for those
+// that fail, and did not for the served config.
+func (d *localDiscovery) test(
+	ctx context.Context, c *source.Config, next *model.Resources, digest []byte, logger *slog.Logger,
+) error {
+	if d.served == nil {
+		return nil
+	}
+	run := assertion.Run{
+		Nodes: []string{""}, Config: next, Prepared: digest, Assertions: next.Assertions, Secrets: next.Secrets,
+		Active: d.served, ActiveAssertions: d.served.Assertions,
+		Send: func(ctx context.Context, _ string, m *fleetv1.NodeCommand) (result *fleetv1.NodeResult, _ error) {
+			d.node.RunAssertions(ctx, m, func(r *fleetv1.NodeResult) { result = r })
+			return result, nil
+		},
+	}
+	results, err := run.Do(ctx)
+
+	for _, r := range results {
+		p := c.Locate(config.Problem{
+			Line: int(r.Assertion.GetLine()), Path: r.Message().GetPath(), Message: r.String(), Warning: r.FailedBefore,
+		})
+		if r.FailedBefore {
+			logger.Warn(p.String() + "; the active config fails it too")
+		} else if r.Failure != "" {
+			err = errors.Join(err, errors.New(p.String()))
+		}
+	}
+	return err
 }

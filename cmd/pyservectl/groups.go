@@ -11,7 +11,7 @@ import (
 // commandGroups arranges the top-level commands in the help.
 var commandGroups = []struct{ title, commands string }{
 	{"Daily work:", "status get plan apply rollback history deploy why top dashboard"},
-	{"Work with configs:", "validate diff explain convert schema"},
+	{"Work with configs:", "validate test diff explain convert schema"},
 	{"Manage traffic:", "rollout service backend maintenance purge certificate"},
 	{"Manage the cluster:", "node control cluster events backup restore"},
 	{"Manage access:", "whoami context team token keys audit"},

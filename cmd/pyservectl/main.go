@@ -82,7 +82,7 @@ var paths = arguments.Paths{
 	"--var-file":          arguments.Input,
 	"pyservectl validate": arguments.Input, "pyservectl diff": arguments.Input, "pyservectl plan": arguments.Input,
 	"pyservectl apply": arguments.Input, "pyservectl convert": arguments.Input, "pyservectl restore": arguments.Input,
-	"pyservectl backup": arguments.Output, "pyservectl man": arguments.Output,
+	"pyservectl test": arguments.Input, "pyservectl backup": arguments.Output, "pyservectl man": arguments.Output,
 }
 
 func newRoot() *cobra.Command {
@@ -126,7 +126,7 @@ Exit codes:
 		requireOutput(newExplainCommand(s)), requireOutput(newWhyCommand(s)), newEventsCommand(s))
 	root.AddCommand(newPurgeCommand(s), newCertificateCommand(s), newClusterCommand(s))
 	root.AddCommand(newBackendCommand(s), newMaintenanceCommand(s), newTopCommand(s), newDashboardCommand(s))
-	root.AddCommand(newDeployCommand(s), newServiceCommand(s))
+	root.AddCommand(newTestCommand(s), newDeployCommand(s), newServiceCommand(s))
 	root.AddCommand(newTokenCommand(s), newNodeCommand(s), newContextCommand(s), newAuditCommand(s),
 		newKeysCommand(s), newWhoamiCommand(s), manual.NewCommand())
 	root.AddCommand(newTeamCommand(s))

@@ -29,7 +29,7 @@ const (
 // Change describes an added, modified or removed object. Pool changes are reported with their route.
 type Change struct {
 	Action Action
-	// Kind is KindListener, KindCertificate, KindACME, KindDNS, KindRollout or KindRoute.
+	// Kind is KindListener, KindCertificate, KindACME, KindDNS, KindRollout, KindRoute or KindAssertion.
 	Kind model.Kind
 	Name string
 	// Details lists the differences, such as "backends: + 10.0.0.3:8000", without private keys or secrets. For
@@ -43,8 +43,8 @@ type Change struct {
 }
 
 // Resources compares two sets of resources semantically, ignoring order and equivalent notations. A nil argument
-// is treated as an empty set. Changes are sorted by kind (listeners, certificates, ACME, DNS, rollout, routes),
-// then by name.
+// is treated as an empty set. Changes are sorted by kind (listeners, certificates, ACME, DNS, rollout, routes,
+// assertions), then by name.
 func Resources(old, new *model.Resources) []Change {
 	if old == nil {
 		old = &model.Resources{}
@@ -58,7 +58,8 @@ func Resources(old, new *model.Resources) []Change {
 		diffACME(old, new),
 		diffKind(model.KindDNS, one(model.DNSName, old.DNS), one(model.DNSName, new.DNS), dnsDetails),
 		diffRollout(old, new),
-		diffRoutes(old, new))
+		diffRoutes(old, new),
+		diffKind(model.KindAssertion, assertionsByURL(old), assertionsByURL(new), assertionDetails))
 }
 
 // one wraps an optional singleton resource in a map.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -71,6 +72,8 @@ type Resources struct {
 	ACME    *resourcev1.Acme            // nil if ACME is off
 	Rollout *resourcev1.Rollout         // nil for the default
 	Guards  Guards
+	// Assertions is server.assertions, which bundles do not contain.
+	Assertions []*fleetv1.Assertion
 	// Secrets holds the secret values read from files. Bundles do not record which values are secret; see
 	// config.SecretsOf.
 	Secrets Secrets

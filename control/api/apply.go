@@ -17,21 +17,53 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest, operatorv1.ApplyEvent]) error {
-	first, err := stream.Recv()
+type applyStream = grpc.BidiStreamingServer[operatorv1.ApplyRequest, operatorv1.ApplyEvent]
+
+func (o *operator) Apply(stream applyStream) error {
+	ctx := stream.Context()
+	options, err := receiveOptions(stream)
 	if err != nil {
 		return err
 	}
-	options := first.GetOptions()
-	if options == nil {
-		return fmt.Errorf("first Apply message must contain the options: %w", errMalformed)
+	isEditor := caller(ctx).Role.Includes(identity.RoleEditor)
+	if !options.GetDryRun() && !isEditor {
+		return permissionError(caller(ctx), identity.RoleEditor, operatorv1.Operator_Apply_FullMethodName)
 	}
-	if from := caller(stream.Context()); !options.GetDryRun() && !from.Role.Includes(identity.RoleEditor) {
-		return permissionError(from, identity.RoleEditor, operatorv1.Operator_Apply_FullMethodName)
-	}
+
 	// A planner must not make the nodes connect to addresses of its choice.
-	options.NoBackendContact = options.GetDryRun() &&
-		(options.GetNoBackendContact() || !caller(stream.Context()).Role.Includes(identity.RoleEditor))
+	options.NoBackendContact = options.GetDryRun() && (options.GetNoBackendContact() || !isEditor)
+	return o.withDocument(stream, options, func(d control.Document, emit emitFunc) (*operatorv1.ApplyResult, error) {
+		return o.control.Rollouts.Apply(ctx, caller(ctx).Name, d, options, emit)
+	})
+}
+
+func (o *operator) Test(stream applyStream) error {
+	options, err := receiveOptions(stream)
+	if err != nil {
+		return err
+	}
+
+	options.DryRun = true
+	return o.withDocument(stream, options, func(d control.Document, emit emitFunc) (*operatorv1.ApplyResult, error) {
+		return o.control.Rollouts.Test(stream.Context(), d, options, emit)
+	})
+}
+
+func receiveOptions(stream applyStream) (*operatorv1.ApplyOptions, error) {
+	first, err := stream.Recv()
+	if err == nil && first.GetOptions() == nil {
+		err = fmt.Errorf("first Apply message must contain the options: %w", errMalformed)
+	}
+	return first.GetOptions(), err
+}
+
+type emitFunc = func(*operatorv1.ApplyEvent)
+
+// withDocument receives a config, and streams the events and result of run.
+func (o *operator) withDocument(
+	stream applyStream, options *operatorv1.ApplyOptions,
+	run func(control.Document, emitFunc) (*operatorv1.ApplyResult, error),
+) error {
 	if err := checkOptions(stream.Context(), options); err != nil {
 		return err
 	}
@@ -42,6 +74,7 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	if err != nil {
 		return err
 	}
+
 	document.Team = teamOf(stream.Context())
 	release, err := o.control.Sites.Claim(document.Team, document.Files)
 	if err != nil {
@@ -49,8 +82,8 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	}
 	defer release()
 	audit.Describe(stream.Context(), "a document of %d bytes", len(document.Data))
-	return streamRollout(stream, options, func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
-		return o.control.Rollouts.Apply(stream.Context(), caller(stream.Context()).Name, document, options, emit)
+	return streamRollout(stream, options, func(emit emitFunc) (*operatorv1.ApplyResult, error) {
+		return run(document, emit)
 	})
 }
 

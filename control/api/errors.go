@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/apply/waves"
+	"github.com/pyserve/pyserve/control/assertion"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/deploy"
@@ -75,6 +76,7 @@ var statusCodes = []struct {
 	{nodes.ErrInvalidQuery, codes.InvalidArgument},
 	{waves.ErrNoRollout, codes.FailedPrecondition},
 	{nodes.ErrNoServingNode, codes.FailedPrecondition},
+	{assertion.ErrNoNode, codes.FailedPrecondition},
 	{replication.ErrControlRunning, codes.AlreadyExists},
 	{store.ErrInvalidBackup, codes.InvalidArgument},
 	{store.ErrForeignBackup, codes.InvalidArgument},

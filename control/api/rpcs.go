@@ -119,6 +119,7 @@ var rpcs = map[string]rpc{
 
 	// A planner may also call it; see mayCall.
 	operatorv1.Operator_Apply_FullMethodName:         {roleEditor, leaderOnly, audited, confined},
+	operatorv1.Operator_Test_FullMethodName:          {roleEditor, leaderOnly, audited, confined},
 	operatorv1.Operator_Rollback_FullMethodName:      {roleEditor, leaderOnly, audited, confined},
 	operatorv1.Operator_ChangeRollout_FullMethodName: {roleEditor, leaderOnly, audited, confined},
 

@@ -47,12 +47,15 @@ func (r *Revisions) join(own *teams.Config, files config.Files) (teams.State, *m
 		state = state.With(&teams.Config{Document: []byte(emptyConfig), Resources: resources})
 	}
 	// The defaults are stored as soon as a team exists, because its first apply cannot supply their files.
-	if cluster := *state[""]; cluster.DefaultAccess == nil && r.teams.Any() {
+	// Assertions are stored in the same format, which always includes the defaults.
+	hasAssertions := len(state[""].Resources.Assertions) > 0
+	if cluster := *state[""]; cluster.DefaultAccess == nil && (r.teams.Any() || hasAssertions) {
 		clusterFiles := files
 		if own.Team != "" {
 			clusterFiles = r.filesOf(Document{})
 		}
-		if cluster.DefaultAccess, err = config.DefaultAccess(cluster.Document, clusterFiles); err != nil && state.HasTeams() {
+		cluster.DefaultAccess, err = config.DefaultAccess(cluster.Document, clusterFiles)
+		if err != nil && (state.HasTeams() || hasAssertions) {
 			message := fmt.Sprintf("cannot read the access control settings inherited by teams (%v): "+
 				"an admin must apply the cluster's config with its files", err)
 			return nil, nil, config.Problems{{Line: 1, Message: message}}, nil
@@ -102,6 +105,10 @@ func locate(problems []teams.Problem, own *teams.Config, files config.Files) (ou
 // compose builds the next revision by replacing one owner's config with own. If the config is rejected, it
 // returns a non-nil ApplyResult with the reason. The caller must hold the rollout lock.
 func (op *operation) compose(own *teams.Config, files config.Files) (nextRevision, *operatorv1.ApplyResult, error) {
+	if err := op.store.CheckAssertions(); err != nil && len(own.Resources.Assertions) > 0 {
+		return nextRevision{}, op.refused("server.assertions: " + err.Error()), nil
+	}
+
 	state, joined, problems, err := op.revisions.join(own, files)
 	op.emitProblems(problems...)
 	switch {

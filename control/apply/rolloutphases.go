@@ -59,6 +59,12 @@ func (op *operation) rollOut(ctx context.Context, next nextRevision) (result *op
 	case plan.Next() == rollout.Abort:
 		return op.abort(p, op.refused(plan.Reason())), nil
 	}
+	if result, err := op.checkAssertions(ctx, p, plan.In(rollout.Prepared)); err != nil {
+		op.fleet.Withdraw(p.target)
+		return nil, err
+	} else if result != nil {
+		return op.abort(p, result), nil
+	}
 	replay := op.replayIfNeeded(ctx, p, plan)
 	if p.change != nil {
 		if result, err := op.checkHarm(ctx, p, plan.In(rollout.Prepared), replay); err != nil {

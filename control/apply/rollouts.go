@@ -76,6 +76,7 @@ type operation struct {
 	request  store.RequestID // zero if the call has no request ID
 	watched  uint64          // the revision whose watch the call has started, or zero
 	restores uint64          // the target of an automatic rollback, or zero
+	test     bool            // a dry run that ends with the assertions
 	emit     func(*operatorv1.ApplyEvent)
 }
 
@@ -142,6 +143,9 @@ func (op *operation) apply(ctx context.Context, document Document) (*operatorv1.
 		return result, err
 	}
 	if active := op.store.Active(); active != nil {
+		if op.test && active.Bundle.Digest() == next.bundle.Digest() {
+			return op.testLive(ctx, next.resources, next.state)
+		}
 		if op.revisions.isUnchanged(active, next, document) {
 			return op.keepActive(ctx, next)
 		}
@@ -173,7 +177,7 @@ func (op *operation) parse(document Document) (own *teams.Config, reason string)
 func (r *Revisions) isUnchanged(active *store.Snapshot, next nextRevision, document Document) bool {
 	return active.Bundle.Digest() == next.bundle.Digest() && !r.addsSecrets(next.resources) &&
 		!r.changesRemovalLimit(next.resources) && r.RestrictionNote() == "" &&
-		!r.changesUnserved(next, r.filesOf(document))
+		!r.changesUnserved(next, r.filesOf(document)) && !r.changesAssertions(next)
 }
 
 // keepActive completes an apply that needs no new revision.

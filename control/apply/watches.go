@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/apply/safe"
+	"github.com/pyserve/pyserve/control/assertion"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/judge"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -252,7 +253,7 @@ func (w *Watches) conclude(ctx context.Context, m, next *storev1.Watch, r *runni
 		next.UnprovenUntil, next.Unproven, next.Restricted = nil, nil, next.GetLockedOut()
 	}
 	if !proven {
-		next.Reason = "unproven: " + next.GetReason()
+		next.Reason = "unproven: " + next.GetReason() + assertion.Hint
 	}
 	return w.store(ctx, next, m)
 }

@@ -51,6 +51,12 @@ func (n *Note) SetCertificate(serial string) { n.set(func(n *Note) { n.serial = 
 // Skip marks a call as a no-op that needs no audit entry.
 func Skip(ctx context.Context) { FromContext(ctx).set(func(n *Note) { n.skipped = true }) }
 
+// Require undoes [Skip] for a call that had an effect after all, and describes that effect.
+func Require(ctx context.Context, format string, args ...any) {
+	Describe(ctx, format, args...)
+	FromContext(ctx).set(func(n *Note) { n.skipped = false })
+}
+
 // SetOutcome sets the outcome of a call that changed nothing.
 func SetOutcome(ctx context.Context, outcome string) {
 	FromContext(ctx).set(func(n *Note) { n.entry.Outcome = clip(outcome) })

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/assertion"
 	"github.com/pyserve/pyserve/control/counts"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/replication"
@@ -146,7 +147,7 @@ func (d *deployment) reportEvidence(w *fullWatch) {
 	if proven {
 		d.progress("no regression: " + served)
 	} else {
-		d.warnings = append(d.warnings, "unproven: too little traffic to judge: "+served)
+		d.warnings = append(d.warnings, "unproven: too little traffic to judge: "+served+assertion.Hint)
 	}
 }
 

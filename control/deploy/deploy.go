@@ -158,12 +158,16 @@ func (d *deployment) begin(ctx context.Context) error {
 // evaluate checks and watches the new members. It returns the reason to withdraw them, or "".
 func (d *deployment) evaluate(ctx context.Context) (reason string, err error) {
 	d.progress("waiting for " + catalog.Abbreviate(d.Addresses) + " to become healthy")
+	deadline := time.Now().Add(d.wait)
 	err = d.checkNewMembers(ctx, d.Change, d.wait, d.record.GetAuthor())
 	if unhealthy, ok := errors.AsType[unhealthyError](err); ok {
 		return unhealthy.reason, nil
 	}
-	if err != nil || d.watch == 0 {
-		return "", err
+	if err == nil && d.record.GetKind() != kindRollback {
+		reason, err = d.testMembers(ctx, deadline)
+	}
+	if reason != "" || err != nil || d.watch == 0 {
+		return reason, err
 	}
 	return d.watchMembers(ctx, d.record.GetCanaryPercent())
 }

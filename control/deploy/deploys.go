@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
+	"github.com/pyserve/pyserve/control/assertion"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/traffic"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -24,6 +25,8 @@ type Deploys struct {
 	Ledger *traffic.Ledger
 	// Maintenance returns the routes that are closed.
 	Maintenance func() []*fleetv1.Maintenance
+	// Assertions returns a run of the active assertions of a service's owner.
+	Assertions func(service string) (*assertion.Run, error)
 	// Purge removes cached responses from every node.
 	Purge func(
 		ctx context.Context, m *operatorv1.PurgeRequest, routePrefix, author string,

@@ -28,13 +28,13 @@ type Config struct {
 // routes.
 const regexOrderOffset = 1 << 20
 
-// NewConfig returns a team's config. It takes only the routes from parsed, with the pools, files and texts that they
-// use, and qualifies the names of routes, pools and services.
+// NewConfig returns a team's config. It takes only the assertions and routes from parsed, with the pools, files and
+// texts that they use, and qualifies the names of routes, pools and services.
 func NewConfig(team string, document []byte, parsed *model.Resources) *Config {
 	r := &model.Resources{
 		Routes:  make(map[string]*resourcev1.Route, len(parsed.Routes)),
 		Pools:   make(map[string]*resourcev1.Pool, len(parsed.Pools)),
-		Secrets: parsed.Secrets,
+		Secrets: parsed.Secrets, Assertions: parsed.Assertions,
 		Guards: model.Guards{
 			Cluster: parsed.Guards.Cluster, ClusterLine: parsed.Guards.ClusterLine, Syntax: parsed.Guards.Syntax,
 		},

@@ -15,7 +15,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// A revision with teams stores a header and a JoinedConfig instead of a config file. No valid config starts
+// A revision with teams or assertions stores a header and a JoinedConfig instead of a config file. No valid config starts
 // with the header.
 const (
 	headerPrefix = "\x00pyserve teams "
@@ -26,7 +26,8 @@ const (
 func IsJoined(document []byte) bool { return bytes.HasPrefix(document, []byte(headerPrefix)) }
 
 // Document returns the serialized config to store alongside joined, the result of Join, so that [Split] can
-// recover s. Without teams and without DefaultAccess, it returns the cluster's config file.
+// recover s. Without teams and without DefaultAccess, it returns the cluster's config file; a config
+// with assertions must have DefaultAccess.
 func (s State) Document(joined *model.Resources) ([]byte, error) {
 	if !s.HasTeams() && s[""].DefaultAccess == nil {
 		return s[""].Document, nil
@@ -37,7 +38,9 @@ func (s State) Document(joined *model.Resources) ([]byte, error) {
 	}
 	for _, team := range slices.Sorted(maps.Keys(s)) {
 		c := s[team]
-		m.Configs = append(m.Configs, &storev1.OwnedConfig{Team: team, Document: c.Document, Parent: c.Parent})
+		m.Configs = append(m.Configs, &storev1.OwnedConfig{
+			Team: team, Document: c.Document, Parent: c.Parent, Assertions: c.Resources.Assertions,
+		})
 		addChanged(m.Routes, c.Resources.Routes, joined.Routes)
 		addChanged(m.Pools, c.Resources.Pools, joined.Pools)
 	}
@@ -65,7 +68,7 @@ func addChanged[M comparable](to, written, joined map[string]M) {
 }
 
 // Split recovers the configs of a revision from its stored document and its decoded bundle. It also sets the
-// Secrets and Guards fields of decoded. parent is the revision's parent.
+// Secrets, Guards and Assertions fields of decoded. parent is the revision's parent.
 func Split(document []byte, decoded *model.Resources, parent uint64) (State, error) {
 	if !IsJoined(document) {
 		decoded.Secrets = config.SecretsOf(document, decoded)
@@ -82,8 +85,9 @@ func Split(document []byte, decoded *model.Resources, parent uint64) (State, err
 	}
 	s := State{}
 	for _, c := range m.GetConfigs() {
-		r := &model.Resources{}
+		r := &model.Resources{Assertions: c.GetAssertions()}
 		if c.GetTeam() == "" {
+			decoded.Assertions = c.GetAssertions()
 			decoded.Guards.MaxRemovedPercent = config.RemovalLimitOf(c.GetDocument())
 			*r = *decoded
 		}

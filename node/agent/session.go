@@ -18,8 +18,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// session is one stream to a control node. The goroutine that calls run does all the work; the other two only
-// receive messages and enforce the shutdown deadline.
+// session is one stream to a control node. The goroutine that calls run does all the work; the others only
+// receive messages, enforce the shutdown deadline and run assertions.
 type session struct {
 	agent      *Agent
 	control    *established
@@ -27,7 +27,8 @@ type session struct {
 	conn       *grpc.ClientConn
 	stream     grpc.BidiStreamingClient[fleetv1.FromNode, fleetv1.ToNode]
 	received   chan *fleetv1.ToNode
-	failed     chan error // capacity 1
+	tested     chan *fleetv1.NodeResult // results of assertions
+	failed     chan error               // capacity 1
 	stop       chan struct{}
 	cancel     context.CancelFunc // cancels the stream
 	group      sync.WaitGroup
@@ -66,6 +67,7 @@ func newSession(a *Agent, control *established, conn *grpc.ClientConn,
 	return &session{
 		agent: a, openedWith: a.identity.Load().CertificatePEM, control: control, conn: conn, stream: stream, cancel: cancel,
 		received: make(chan *fleetv1.ToNode),
+		tested:   make(chan *fleetv1.NodeResult),
 		failed:   make(chan error, 1),
 		stop:     make(chan struct{}),
 	}
@@ -139,6 +141,8 @@ func (s *session) run(ctx context.Context) error {
 		select {
 		case m := <-s.received:
 			act = func() error { return s.handle(ctx, m) }
+		case result := <-s.tested:
+			act = func() error { return s.respond(result) }
 		case <-ticker.C:
 			act = func() error {
 				s.refreshCertificate(ctx)
@@ -283,13 +287,32 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 // execute runs a command and sends its result. For a drain it sends Status first, so that the node is listed
 // as draining when the operator's command returns.
 func (s *session) execute(command *fleetv1.NodeCommand) error {
+	if command.GetAssertions() != nil {
+		s.group.Go(func() { s.runAssertions(command) })
+		return nil
+	}
+
 	result := s.agent.options.Node.Execute(command)
 	if command.GetDrain() != nil {
 		if err := s.sendStatus(false); err != nil {
 			return err
 		}
 	}
+	return s.respond(result)
+}
+
+func (s *session) respond(result *fleetv1.NodeResult) error {
 	return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Answer{Answer: result}})
+}
+
+// runAssertions passes the result of a command to run. The requests end with the stream.
+func (s *session) runAssertions(command *fleetv1.NodeCommand) {
+	s.agent.options.Node.RunAssertions(s.stream.Context(), command, func(result *fleetv1.NodeResult) {
+		select {
+		case s.tested <- result:
+		case <-s.stop:
+		}
+	})
 }
 
 // welcome handles the control node's Welcome message, which completes the handshake, and resets the reconnect

@@ -13,6 +13,8 @@ package filter
 import (
 	"errors"
 	"io"
+
+	"github.com/pyserve/pyserve/node/route"
 )
 
 // Filter is a compiled route option. It implements at least one of the phase interfaces.
@@ -55,6 +57,15 @@ type Explainer interface {
 	SkipReason(c *Context) string
 }
 
+// A Limiter is a RequestFilter that counts requests. Assertions bypass FilterRequest, but a team's
+// assertions must not guess credentials faster than a client could.
+type Limiter interface {
+	// CheckGuess rejects an assertion that has credentials if earlier ones have reached the limit.
+	CheckGuess(c *Context) *Response
+	// CountGuess counts an assertion whose credentials were rejected.
+	CountGuess(c *Context)
+}
+
 // An Inheritor keeps state across revisions.
 type Inheritor interface {
 	// Inherit is called before the first request. previous is the filter for the same config option in the
@@ -73,6 +84,17 @@ type Restriction interface {
 	// LacksCredentials reports whether a request would definitely be rejected, for `pyservectl plan`. hasHeader and
 	// hasParameter report whether the request may contain the named header or query parameter.
 	LacksCredentials(hasHeader, hasParameter func(name string) bool) bool
+}
+
+// LacksCredentials reports whether r would definitely reject the request.
+func LacksCredentials(r Restriction, c *Context) bool {
+	hasHeader := func(name string) bool { return c.Request.Lookup(name, 0) >= 0 }
+	hasParameter := func(name string) bool {
+		query, _ := c.Request.Query()
+		_, found := route.Parameter(query, name)
+		return found
+	}
+	return r.LacksCredentials(hasHeader, hasParameter)
 }
 
 // An Identifier is a Restriction that tells backends who the client is. Routes often share a backend, so the

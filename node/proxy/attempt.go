@@ -112,6 +112,9 @@ func (fw *forwarder) tryBackend(b *upstream.Backend) *Failure {
 		begun = time.Now()
 	}
 	f := fw.sendOnce(b)
+	if fw.req.synthetic {
+		return f
+	}
 	fw.reportAttempt(fw.attempt.backend, f)
 	if !begun.IsZero() && fw.attempt.backend == b { // after a fallback, the time includes another endpoint's stall
 		fw.reportLatency(b, time.Since(begun), f)
@@ -160,7 +163,7 @@ func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 		b = fw.attempt.backend
 		stale := fw.attempt.conn.Reused()
 		f = fw.sendRequest()
-		if f != errStaleConn {
+		if f != errStaleConn && !fw.req.synthetic {
 			b.CountRequest()
 		}
 		if f == nil {
@@ -177,7 +180,7 @@ func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 			continue
 		}
 		late := !errors.Is(f.Err, http2.ErrDeclined) && fw.closedWhileIdle(f) && (stale || errors.Is(f.Err, http2.ErrRetired))
-		if f.Class == ClassUpstreamBefore && !late {
+		if f.Class == ClassUpstreamBefore && !late && !fw.req.synthetic {
 			b.CountFailure()
 		}
 		if !late || !kept || !idempotent(fw.req.Request.Method) && !f.refused || fw.req.route.retries.ForbidsRetries() {
@@ -224,6 +227,9 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	}
 	ctx, cancel := pausable.WithTimeout(context.Background(), connectTimeout(fw.req.route))
 	defer cancel()
+	if fw.req.synthetic {
+		ctx = upstream.Unobserved(ctx)
+	}
 	fw.client.Dialing.Store(&cancel)
 	defer fw.client.Dialing.Store(nil)
 	if !fw.client.arm(deadline.PhaseResponse, deadline.Never) {

@@ -81,10 +81,12 @@ func (fw *forwarder) recordAttempt(b *upstream.Backend, f *Failure) {
 	if b.Configured() != b {
 		one.Endpoint = b.Endpoint()
 	}
-	if f == nil {
+	switch {
+	case fw.req.synthetic:
+	case f == nil:
 		one.Status = fw.response.Status
 		fw.countResponse(b, statusToCount(one.Status, fw.grpcStatus()), one.Took)
-	} else {
+	default:
 		fw.countFailed(b, f, one.Took)
 		if f.Err != nil {
 			one.Error = recorded(errorText(f.Err))

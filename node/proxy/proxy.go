@@ -117,6 +117,7 @@ type Options struct {
 // Proxy serves requests for all listeners on a node. It is safe for concurrent use.
 type Proxy struct {
 	telemetry
+	isolated       *telemetry // for synthetic requests
 	tunnels        Tunnels
 	Loops          *loop.Set    // nil if all connections use goroutines
 	headTimeout    atomic.Int64 // nanoseconds, as is idleTimeout
@@ -145,11 +146,12 @@ type telemetry struct {
 	failures        failurelog.Log
 	recent          failurelog.Recent
 	paths           meter.Paths
+	isIsolated      bool // all routes are counted as unrouted
 }
 
 // counts returns the metrics of r, which is nil for a request without a route.
 func (t *telemetry) counts(r *Route) *meter.Route {
-	if r == nil {
+	if r == nil || t.isIsolated {
 		return t.unrouted
 	}
 	r.counted.Do(func() { r.counts = t.Meter.Route(r.name) })
@@ -175,6 +177,13 @@ func New(o Options) (*Proxy, error) {
 		},
 		tunnels: o.Tunnels, cookies: selection.NewCookies(), challenges: o.Challenges, mirrors: o.Mirrors, Loops: o.Loops,
 		memory: o.Memory, cache: cache.NewStore(o.Memory),
+	}
+	unread, err := meter.NewSet(meter.Options{Classes: Classes(), RejectReasons: RejectReasons()})
+	if err != nil {
+		return nil, err
+	}
+	p.isolated = &telemetry{
+		Meter: unread, Logger: slog.New(slog.DiscardHandler), unrouted: unread.Route(noRoute), isIsolated: true,
 	}
 	if p.challenges == nil {
 		p.challenges = &challenge.Set{}

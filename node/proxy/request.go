@@ -26,13 +26,14 @@ type request struct {
 
 // requestState is zeroed for each request.
 type requestState struct {
-	begun    time.Time
-	table    *Table
-	route    *Route
-	part     *part            // nil unless the route's parts have options; see enterPart
-	lookedUp bool             // the route lookup has run
-	webCall  grpcweb.Protocol // the protocol that is translated to gRPC, if any
-	accept   string           // the Accept header of a head that could not be parsed
+	begun     time.Time
+	table     *Table
+	route     *Route
+	part      *part            // nil unless the route's parts have options; see enterPart
+	synthetic bool             // see [Synthetic]
+	lookedUp  bool             // the route lookup has run
+	webCall   grpcweb.Protocol // the protocol that is translated to gRPC, if any
+	accept    string           // the Accept header of a head that could not be parsed
 }
 
 // result holds the request's outcome for metrics and logs.

@@ -42,7 +42,7 @@ func (x Explainer) Explain(live *Generation, q *fleetv1.NodeCommand) *fleetv1.No
 		}
 		l := live.listenerFor(q.GetPort(), q.GetTls())
 		client, a.Listener = l.Port, model.ListenerDisplayName(l.Name)
-		if l.TLS && !q.GetTls() && l.hasPort(q.GetPort()) {
+		if l.TLS && !q.GetTls() && l.HasPort(q.GetPort()) {
 			a.Status = http.StatusBadRequest
 			a.Reason = "the proxy responds directly with 400: the listener on this port expects TLS, so the URL must begin with https://"
 			return a
@@ -97,14 +97,14 @@ func (g *Generation) listenerFor(port uint32, secure bool) *Listener {
 		return main
 	}
 	return cmp.Or(
-		g.find(func(l *Listener) bool { return l.TLS == secure && l.hasPort(port) }),
-		g.find(func(l *Listener) bool { return !secure && l.hasPort(port) }),
+		g.find(func(l *Listener) bool { return l.TLS == secure && l.HasPort(port) }),
+		g.find(func(l *Listener) bool { return !secure && l.HasPort(port) }),
 		g.find(func(l *Listener) bool { return !secure && l.Name == model.PlainListenerName }),
 		main)
 }
 
-// hasPort reports whether the listener is configured with this port, or bound to it.
-func (l *Listener) hasPort(port uint32) bool {
+// HasPort reports whether the listener is configured with this port, or bound to it.
+func (l *Listener) HasPort(port uint32) bool {
 	return port != 0 && (l.ConfiguredPort == port || l.BoundPort == port)
 }
 
@@ -337,11 +337,11 @@ func hostOf(s step) string {
 func (x Explainer) explainTCP(g *Generation, q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	a := &fleetv1.NodeResult{Id: q.GetId(), Revision: g.Revision}
 	l := g.listenerFor(q.GetPort(), q.GetTls())
-	if onPort := g.find(func(l *Listener) bool { return l.hasPort(q.GetPort()) }); onPort != nil &&
-		!l.hasPort(q.GetPort()) && onPort.TCP != nil {
+	if onPort := g.find(func(l *Listener) bool { return l.HasPort(q.GetPort()) }); onPort != nil &&
+		!l.HasPort(q.GetPort()) && onPort.TCP != nil {
 		l = onPort
 	}
-	if l.TCP == nil || q.GetTcp() && !l.hasPort(q.GetPort()) {
+	if l.TCP == nil || q.GetTcp() && !l.HasPort(q.GetPort()) {
 		if !q.GetTcp() {
 			return nil
 		}

@@ -56,7 +56,7 @@ func (b *Backend) OpenAs(ctx context.Context, as Identity) (*Conn, error) {
 	conn, err := b.dialWithin(ctx, as)
 	if err != nil {
 		b.conns.dialFailed()
-		b.openFailed(err)
+		b.openFailed(ctx, err)
 		return nil, err
 	}
 	return b.own(conn, as), nil
@@ -70,8 +70,20 @@ func (b *Backend) own(conn net.Conn, as Identity) *Conn {
 	return c
 }
 
+type unobservedKey struct{}
+
+// Unobserved returns a context for a dial whose failure does not count against the backend.
+func Unobserved(ctx context.Context) context.Context {
+	return context.WithValue(ctx, unobservedKey{}, true)
+}
+
+func isObserved(ctx context.Context) bool { return ctx.Value(unobservedKey{}) == nil }
+
 // openFailed counts and reports a failed dial.
-func (b *Backend) openFailed(err error) {
+func (b *Backend) openFailed(ctx context.Context, err error) {
+	if !isObserved(ctx) {
+		return
+	}
 	if !errors.Is(err, context.Canceled) { // cancellation is not the backend's fault
 		b.connectFailures.Add(1)
 		b.conns.version.Store(uint32(UnknownVersion)) // the server may be replaced

@@ -92,7 +92,7 @@ func (p *Pool) OpenWithFallback(
 	b.registry.finishInBackground(cancel, func() {
 		if <-pending.Done(); err == nil {
 			conn.Close()
-		} else if !IsLocal(err) && !errors.Is(err, http2.ErrDeclined) {
+		} else if isObserved(ctx) && !IsLocal(err) && !errors.Is(err, http2.ErrDeclined) {
 			b.NoResponse(time.Since(begun), true)
 			p.Observe(b, outlier.NoResponse)
 			p.ObserveLatency(b, time.Since(begun), true)

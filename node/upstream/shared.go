@@ -200,7 +200,7 @@ func ended(ctx context.Context) bool {
 func (b *Backend) dialShared(ctx context.Context, as Identity) (*Conn, error) {
 	conn, err := b.dialWithin(ctx, as)
 	if err != nil {
-		b.openFailed(err)
+		b.openFailed(ctx, err)
 		return nil, err
 	}
 	s := &b.shared
@@ -237,7 +237,7 @@ func (b *Backend) dialShared(ctx context.Context, as Identity) (*Conn, error) {
 	if err != nil {
 		err = &DialError{Address: b.Endpoint(), Err: fmt.Errorf("HTTP/2 handshake: %w", err)}
 		if !errors.Is(err, http2.ErrDeclined) {
-			b.openFailed(err)
+			b.openFailed(ctx, err)
 		}
 		return nil, err
 	}

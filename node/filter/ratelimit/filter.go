@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -31,6 +32,8 @@ type Filter struct {
 	local  *Limiter
 	shared *Shared
 	logins *Limiter // the requests that auth has rejected; nil unless the key is the user
+	// nextGuess is the time, as from [Clock], before which CheckGuess rejects requests.
+	nextGuess *atomic.Int64
 
 	auth     filter.Restriction // see AfterAuth
 	settings *resourcev1.RateLimit
@@ -46,6 +49,7 @@ func NewFilter(route string, r *resourcev1.RateLimit) (*Filter, error) {
 	window := ceilSeconds(rate.Per) // the header supports only whole seconds
 	quota := uint64(rate.Requests) * uint64(time.Duration(window)*time.Second) / uint64(rate.Per)
 	f := &Filter{settings: proto.CloneOf(r), policy: fmt.Sprintf(`"default";q=%d;w=%d`, quota, window)}
+	f.nextGuess = new(atomic.Int64)
 	if r.GetKey() == resourcev1.RateKey_RATE_KEY_USER {
 		f.logins = New(rate)
 	}
@@ -64,7 +68,7 @@ func NewFilter(route string, r *resourcev1.RateLimit) (*Filter, error) {
 // Inherit keeps the counters of an unchanged limit.
 func (f *Filter) Inherit(previous filter.Filter) {
 	if old := previous.(*Filter); proto.Equal(f.settings, old.settings) {
-		f.local, f.shared, f.logins = old.local, old.shared, old.logins
+		f.local, f.shared, f.logins, f.nextGuess = old.local, old.shared, old.logins, old.nextGuess
 	}
 }
 
@@ -129,6 +133,32 @@ func (v *verdict) reject(c *filter.Context, cause error) *filter.Response {
 	r := c.Reject(http.StatusTooManyRequests, "Too many requests.", cause)
 	r.Header.AddRetryAfter(v.RetryAfter)
 	return r
+}
+
+// CheckGuess implements [filter.Limiter].
+func (f *Filter) CheckGuess(c *filter.Context) *filter.Response {
+	v := verdict{Result: Result{RetryAfter: time.Duration(f.nextGuess.Load()) - Clock(c.Start)}}
+	if v.RetryAfter <= 0 {
+		return nil
+	}
+	return v.reject(c, errLogins)
+}
+
+// CountGuess implements [filter.Limiter].
+func (f *Filter) CountGuess(c *filter.Context) {
+	var r Result
+	switch now := Clock(c.Start); {
+	case f.logins != nil:
+		failed, _ := loginKeys(c)
+		r, _ = f.logins.Allow(failed, now)
+	case f.shared != nil:
+		r, _ = f.shared.Allow(f.key(c), now)
+	default:
+		r, _ = f.local.Allow(f.key(c), now)
+	}
+	if r.Remaining == 0 {
+		f.nextGuess.Store(int64(Clock(c.Start) + r.RetryAfter))
+	}
 }
 
 // SkipReason implements [filter.Explainer].

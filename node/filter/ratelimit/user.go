@@ -6,7 +6,6 @@ import (
 	"net/http"
 
 	"github.com/pyserve/pyserve/node/filter"
-	"github.com/pyserve/pyserve/node/route"
 )
 
 // A limit whose key is the user has two steps. Before auth, the Filter limits the requests that auth rejects, by
@@ -30,6 +29,10 @@ func (u *UserFilter) FilterRequest(c *filter.Context) *filter.Response { return 
 
 // SkipReason implements [filter.Explainer].
 func (u *UserFilter) SkipReason(c *filter.Context) string { return u.limit.SkipReason(c) }
+
+// CheckGuess and CountGuess implement [filter.Limiter]. Guesses are limited before auth.
+func (u *UserFilter) CheckGuess(*filter.Context) *filter.Response { return nil }
+func (u *UserFilter) CountGuess(c *filter.Context)                { u.limit.CountGuess(c) }
 
 var errLogins = errors.New("too many failed logins from the client's address")
 
@@ -72,14 +75,7 @@ func (f *Filter) isAnonymous(c *filter.Context) bool {
 	if login, ok := f.auth.(filter.LoginFilter); ok {
 		return login.IsAnonymous(c)
 	}
-
-	hasHeader := func(name string) bool { return c.Request.Lookup(name, 0) >= 0 }
-	hasParameter := func(name string) bool {
-		query, _ := c.Request.Query()
-		_, found := route.Parameter(query, name)
-		return found
-	}
-	return f.auth.LacksCredentials(hasHeader, hasParameter)
+	return filter.LacksCredentials(f.auth, c)
 }
 
 // loginKeys returns the keys of the client's address. Requests without credentials are counted separately, so that

@@ -118,6 +118,7 @@ type Watch struct {
 	Counters    syscall.RawConn // TCP socket that carries the client's bodies, or nil
 	Stream      Cancelable      // non-nil for an HTTP/2 stream
 	Carrier     *Carrier        // non-nil for an HTTP/2 stream
+	Unobserved  bool            // a long wait does not count against the backend
 	Multiplexed bool            // an HTTP/2 connection, whose streams have their own watches
 
 	Task               *loop.Task  // non-nil while the connection is served by a task; not used by the sweeper

@@ -252,7 +252,7 @@ func (s *Sweeper) noteWait(w *Watch) {
 		now-w.since < int64(upstream.LongWait) {
 		return
 	}
-	if c := w.BackendConn.Load(); c != nil { // nil while connecting
+	if c := w.BackendConn.Load(); c != nil && !w.Unobserved { // nil while connecting
 		s.waiting = append(s.waiting, waitingRequest{c.Backend(), time.Duration(now - w.since)})
 		w.since = Never
 	}

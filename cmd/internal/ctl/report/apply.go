@@ -24,6 +24,8 @@ type applyOutput struct {
 	Nodes         []NodeProgress `json:"nodes"`
 	Rollout       *rolloutOutput `json:"rollout,omitempty"`
 	Cluster       string         `json:"cluster,omitempty"`
+
+	Assertions []assertionResult `json:"assertions,omitempty"`
 }
 
 type NodeProgress struct {

@@ -123,6 +123,17 @@ func (v *ApplyView) handle(event *operatorv1.ApplyEvent) {
 		if v.onWaves != nil {
 			v.onWaves()
 		}
+	case *operatorv1.ApplyEvent_Testing:
+		if v.onWaves != nil { // assertions have their own timeout
+			v.onWaves()
+		}
+	case *operatorv1.ApplyEvent_Assertions:
+		v.recordAssertions(e.Assertions)
+		if !v.quiet {
+			v.changes.end()
+			v.printAssertionSummary()
+			v.drawn = 0
+		}
 	case *operatorv1.ApplyEvent_Rollout:
 		v.changes.end()
 		v.rollout(e.Rollout)

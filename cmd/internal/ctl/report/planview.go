@@ -90,6 +90,8 @@ func (v *PlanView) handle(event *operatorv1.ApplyEvent) {
 	switch e := event.GetEvent().(type) {
 	case *operatorv1.ApplyEvent_Replay:
 		v.replay = e.Replay
+	case *operatorv1.ApplyEvent_Assertions:
+		v.recordAssertions(e.Assertions)
 	case *operatorv1.ApplyEvent_Node:
 		v.record(NodeProgress{e.Node.GetName(), Phases[e.Node.GetPhase()], e.Node.GetNote()})
 	default:
@@ -120,6 +122,8 @@ type planOutput struct {
 	Shares         []shareChange `json:"shares"`
 	UnlistedShares uint32        `json:"unlisted_shares"`
 	Cluster        string        `json:"cluster,omitempty"`
+
+	Assertions []assertionResult `json:"assertions,omitempty"`
 }
 
 type plannedNode struct {
@@ -156,7 +160,7 @@ func (v *PlanView) plan(r *operatorv1.ApplyResult) planOutput {
 	p := planOutput{
 		Outcome: Outcomes[r.GetOutcome()], Revision: r.GetRevision(), Reason: r.GetReason(),
 		Problems: v.result.Problems, Changes: v.result.Changes, Cluster: v.result.Cluster,
-		Opens:   openingsOf(v.result.Problems),
+		Opens: openingsOf(v.result.Problems), Assertions: v.result.Assertions,
 		Sampled: sum.GetSampled(), Requests: sum.GetWeight(),
 		Seconds: sum.GetSpan().AsDuration().Round(time.Second).Seconds(), Undecided: sum.GetUndecided(),
 		Nodes: []plannedNode{}, Moved: []movedRequests{}, Unlisted: sum.GetRest().GetCount(),
@@ -196,10 +200,11 @@ func (v *PlanView) finish(r *operatorv1.ApplyResult, all bool) {
 		return
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN:
 		v.printNodes()
+		v.printAssertionSummary()
 		v.printTraffic(all)
 		v.printShares(all)
 	default:
-		if r.GetPredictedHarm() {
+		if r.GetPredictedHarm() && v.replay != nil {
 			v.printTraffic(all)
 		}
 		fmt.Fprintf(v.errors, "an apply would be rejected: %s\n", output.Printable(r.GetReason()))

@@ -42,6 +42,13 @@ func Config(
 	if err != nil {
 		return nil, client.RPCError(err)
 	}
+	return stream, Send(stream, o, document, files)
+}
+
+// Send sends the options, a config and its files, and closes the stream for sending.
+func Send(
+	stream operatorv1.Operator_ApplyClient, o *operatorv1.ApplyOptions, document []byte, files map[string][]byte,
+) error {
 	requests := []*operatorv1.ApplyRequest{{Message: &operatorv1.ApplyRequest_Options{Options: o}}}
 	for _, part := range Parts(document, files) {
 		requests = append(requests, &operatorv1.ApplyRequest{Message: &operatorv1.ApplyRequest_Part{Part: part}})
@@ -49,8 +56,8 @@ func Config(
 	for _, request := range requests {
 		// On io.EOF the server has closed the stream, and Recv returns the reason.
 		if err := stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
-			return nil, client.RPCError(err)
+			return client.RPCError(err)
 		}
 	}
-	return stream, client.RPCError(stream.CloseSend())
+	return client.RPCError(stream.CloseSend())
 }

@@ -3777,7 +3777,7 @@ func (x *StaleName) GetNode() string {
 }
 
 // Question is a command to a node. By default it asks how a request would be handled, without forwarding it;
-// drain, take or backend select another command. The node responds in order.
+// drain, take or backend select another command. The node responds in order, except to assertions.
 type Question struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -3806,6 +3806,7 @@ type Question struct {
 	Tcp           bool              `protobuf:"varint,560,opt,name=tcp,proto3" json:"tcp,omitempty"`
 	AnnounceSites *SiteAnnouncement `protobuf:"bytes,480,opt,name=announce_sites,json=announceSites,proto3" json:"announce_sites,omitempty"`
 	Probe         *PoolProbe        `protobuf:"bytes,600,opt,name=probe,proto3" json:"probe,omitempty"`
+	Assertions    *AssertionRun     `protobuf:"bytes,720,opt,name=assertions,proto3" json:"assertions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3948,6 +3949,13 @@ func (x *Question) GetAnnounceSites() *SiteAnnouncement {
 func (x *Question) GetProbe() *PoolProbe {
 	if x != nil {
 		return x.Probe
+	}
+	return nil
+}
+
+func (x *Question) GetAssertions() *AssertionRun {
+	if x != nil {
+		return x.Assertions
 	}
 	return nil
 }
@@ -4154,7 +4162,9 @@ type Answer struct {
 	// For replay. Unset from older nodes, or if the bundle is not prepared; see reason.
 	Replay *Replay `protobuf:"bytes,240,opt,name=replay,proto3" json:"replay,omitempty"`
 	// Unset from older nodes.
-	Unreachable   *UnreachablePools `protobuf:"bytes,600,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
+	Unreachable *UnreachablePools `protobuf:"bytes,600,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// Unset from nodes before 0.5.0.
+	Assertions    *AssertionOutcomes `protobuf:"bytes,720,opt,name=assertions,proto3" json:"assertions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4318,6 +4328,13 @@ func (x *Answer) GetReplay() *Replay {
 func (x *Answer) GetUnreachable() *UnreachablePools {
 	if x != nil {
 		return x.Unreachable
+	}
+	return nil
+}
+
+func (x *Answer) GetAssertions() *AssertionOutcomes {
+	if x != nil {
+		return x.Assertions
 	}
 	return nil
 }
@@ -5955,7 +5972,7 @@ var File_pyserve_fleet_v1_fleet_proto protoreflect.FileDescriptor
 
 const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\n" +
-	"\x1cpyserve/fleet/v1/fleet.proto\x12\x10pyserve.fleet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pyserve/fleet/v1/discovery.proto\x1a\x1apyserve/site/v1/site.proto\"A\n" +
+	"\x1cpyserve/fleet/v1/fleet.proto\x12\x10pyserve.fleet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!pyserve/fleet/v1/assertions.proto\x1a pyserve/fleet/v1/discovery.proto\x1a\x1apyserve/site/v1/site.proto\"A\n" +
 	"\x10CheckNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bkey_hash\x18\x02 \x01(\fR\akeyHash\"\x13\n" +
@@ -6204,7 +6221,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\abackend\x18\x01 \x01(\tR\abackend\x126\n" +
 	"\bresolved\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bresolved\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"\x8b\x05\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\xcc\x05\n" +
 	"\bQuestion\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
 	"\x05drain\x18\x04 \x01(\v2\x17.pyserve.fleet.v1.DrainR\x05drain\x120\n" +
@@ -6221,7 +6238,10 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\x12\x11\n" +
 	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\x12J\n" +
 	"\x0eannounce_sites\x18\xe0\x03 \x01(\v2\".pyserve.fleet.v1.SiteAnnouncementR\rannounceSites\x122\n" +
-	"\x05probe\x18\xd8\x04 \x01(\v2\x1b.pyserve.fleet.v1.PoolProbeR\x05probe\"p\n" +
+	"\x05probe\x18\xd8\x04 \x01(\v2\x1b.pyserve.fleet.v1.PoolProbeR\x05probe\x12?\n" +
+	"\n" +
+	"assertions\x18\xd0\x05 \x01(\v2\x1e.pyserve.fleet.v1.AssertionRunR\n" +
+	"assertions\"p\n" +
 	"\tPoolProbe\x12\x12\n" +
 	"\x04live\x18\x01 \x03(\tR\x04live\x12\x1a\n" +
 	"\bprepared\x18\x02 \x03(\tR\bprepared\x123\n" +
@@ -6236,7 +6256,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"*\n" +
 	"\x10SiteAnnouncement\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\fR\x06digest\"\xcb\x06\n" +
+	"\x06digest\x18\x01 \x01(\fR\x06digest\"\x91\a\n" +
 	"\x06Answer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05route\x18\x02 \x01(\tR\x05route\x123\n" +
@@ -6257,7 +6277,10 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\blistener\x18\xa0\x01 \x01(\tR\blistener\x12:\n" +
 	"\afailure\x18\xd2\x01 \x01(\v2\x1f.pyserve.fleet.v1.FailureRecordR\afailure\x121\n" +
 	"\x06replay\x18\xf0\x01 \x01(\v2\x18.pyserve.fleet.v1.ReplayR\x06replay\x12E\n" +
-	"\vunreachable\x18\xd8\x04 \x01(\v2\".pyserve.fleet.v1.UnreachablePoolsR\vunreachable\"\xb0\x02\n" +
+	"\vunreachable\x18\xd8\x04 \x01(\v2\".pyserve.fleet.v1.UnreachablePoolsR\vunreachable\x12D\n" +
+	"\n" +
+	"assertions\x18\xd0\x05 \x01(\v2#.pyserve.fleet.v1.AssertionOutcomesR\n" +
+	"assertions\"\xb0\x02\n" +
 	"\x06Replay\x12\x18\n" +
 	"\asampled\x18\x01 \x01(\x04R\asampled\x12\x16\n" +
 	"\x06weight\x18\x02 \x01(\x04R\x06weight\x12-\n" +
@@ -6541,7 +6564,9 @@ var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(*DockerReport)(nil),          // 81: pyserve.fleet.v1.DockerReport
 	(*v1.MissingSite)(nil),        // 82: pyserve.site.v1.MissingSite
 	(*EndpointQuery)(nil),         // 83: pyserve.fleet.v1.EndpointQuery
-	(*EndpointProgress)(nil),      // 84: pyserve.fleet.v1.EndpointProgress
+	(*AssertionRun)(nil),          // 84: pyserve.fleet.v1.AssertionRun
+	(*EndpointProgress)(nil),      // 85: pyserve.fleet.v1.EndpointProgress
+	(*AssertionOutcomes)(nil),     // 86: pyserve.fleet.v1.AssertionOutcomes
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	15,  // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
@@ -6607,67 +6632,69 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	32,  // 60: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
 	53,  // 61: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
 	51,  // 62: pyserve.fleet.v1.Question.probe:type_name -> pyserve.fleet.v1.PoolProbe
-	32,  // 63: pyserve.fleet.v1.PoolProbe.release:type_name -> pyserve.fleet.v1.Release
-	74,  // 64: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
-	75,  // 65: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
-	72,  // 66: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	47,  // 67: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	71,  // 68: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	64,  // 69: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	60,  // 70: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	84,  // 71: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
-	67,  // 72: pyserve.fleet.v1.Answer.endpoint_traffic:type_name -> pyserve.fleet.v1.EndpointTraffic
-	57,  // 73: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	55,  // 74: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	52,  // 75: pyserve.fleet.v1.Answer.unreachable:type_name -> pyserve.fleet.v1.UnreachablePools
-	78,  // 76: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	56,  // 77: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	56,  // 78: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
-	2,   // 79: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	58,  // 80: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	58,  // 81: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	58,  // 82: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	77,  // 83: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	78,  // 84: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	59,  // 85: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	78,  // 86: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	61,  // 87: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	47,  // 88: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	47,  // 89: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	62,  // 90: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	77,  // 91: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	77,  // 92: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	78,  // 93: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	78,  // 94: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	71,  // 95: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	68,  // 96: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	65,  // 97: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	66,  // 98: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	68,  // 99: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	68,  // 100: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	66,  // 101: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
-	68,  // 102: pyserve.fleet.v1.EndpointTraffic.queried:type_name -> pyserve.fleet.v1.Counts
-	68,  // 103: pyserve.fleet.v1.EndpointTraffic.others:type_name -> pyserve.fleet.v1.Counts
-	69,  // 104: pyserve.fleet.v1.Counts.outcomes:type_name -> pyserve.fleet.v1.Outcomes
-	3,   // 105: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	78,  // 106: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	6,   // 107: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	8,   // 108: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	10,  // 109: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	16,  // 110: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	13,  // 111: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	4,   // 112: pyserve.fleet.v1.Fleet.CheckNode:input_type -> pyserve.fleet.v1.CheckNodeRequest
-	7,   // 113: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	9,   // 114: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	11,  // 115: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	17,  // 116: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	14,  // 117: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	5,   // 118: pyserve.fleet.v1.Fleet.CheckNode:output_type -> pyserve.fleet.v1.CheckNodeResponse
-	113, // [113:119] is the sub-list for method output_type
-	107, // [107:113] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	84,  // 63: pyserve.fleet.v1.Question.assertions:type_name -> pyserve.fleet.v1.AssertionRun
+	32,  // 64: pyserve.fleet.v1.PoolProbe.release:type_name -> pyserve.fleet.v1.Release
+	74,  // 65: pyserve.fleet.v1.UnreachablePools.live:type_name -> pyserve.fleet.v1.UnreachablePools.LiveEntry
+	75,  // 66: pyserve.fleet.v1.UnreachablePools.prepared:type_name -> pyserve.fleet.v1.UnreachablePools.PreparedEntry
+	72,  // 67: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	47,  // 68: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	71,  // 69: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	64,  // 70: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	60,  // 71: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	85,  // 72: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	67,  // 73: pyserve.fleet.v1.Answer.endpoint_traffic:type_name -> pyserve.fleet.v1.EndpointTraffic
+	57,  // 74: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	55,  // 75: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	52,  // 76: pyserve.fleet.v1.Answer.unreachable:type_name -> pyserve.fleet.v1.UnreachablePools
+	86,  // 77: pyserve.fleet.v1.Answer.assertions:type_name -> pyserve.fleet.v1.AssertionOutcomes
+	78,  // 78: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	56,  // 79: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	56,  // 80: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	2,   // 81: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
+	58,  // 82: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	58,  // 83: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	58,  // 84: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	77,  // 85: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	78,  // 86: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	59,  // 87: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	78,  // 88: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	61,  // 89: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	47,  // 90: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	47,  // 91: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	62,  // 92: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	77,  // 93: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	77,  // 94: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	78,  // 95: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	78,  // 96: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	71,  // 97: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	68,  // 98: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	65,  // 99: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	66,  // 100: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	68,  // 101: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	68,  // 102: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	66,  // 103: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
+	68,  // 104: pyserve.fleet.v1.EndpointTraffic.queried:type_name -> pyserve.fleet.v1.Counts
+	68,  // 105: pyserve.fleet.v1.EndpointTraffic.others:type_name -> pyserve.fleet.v1.Counts
+	69,  // 106: pyserve.fleet.v1.Counts.outcomes:type_name -> pyserve.fleet.v1.Outcomes
+	3,   // 107: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	78,  // 108: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	6,   // 109: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	8,   // 110: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	10,  // 111: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	16,  // 112: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	13,  // 113: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	4,   // 114: pyserve.fleet.v1.Fleet.CheckNode:input_type -> pyserve.fleet.v1.CheckNodeRequest
+	7,   // 115: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	9,   // 116: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	11,  // 117: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	17,  // 118: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	14,  // 119: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	5,   // 120: pyserve.fleet.v1.Fleet.CheckNode:output_type -> pyserve.fleet.v1.CheckNodeResponse
+	115, // [115:121] is the sub-list for method output_type
+	109, // [109:115] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }
@@ -6675,6 +6702,7 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 	if File_pyserve_fleet_v1_fleet_proto != nil {
 		return
 	}
+	file_pyserve_fleet_v1_assertions_proto_init()
 	file_pyserve_fleet_v1_discovery_proto_init()
 	file_pyserve_fleet_v1_fleet_proto_msgTypes[12].OneofWrappers = []any{
 		(*FromNode_Hello)(nil),

@@ -406,9 +406,10 @@ type ApplyOptions struct {
 	Strategy RolloutStrategy `protobuf:"varint,250,opt,name=strategy,proto3,enum=pyserve.operator.v1.RolloutStrategy" json:"strategy,omitempty"`
 	// With dry_run, also replay recent requests against the new config.
 	Replay bool `protobuf:"varint,240,opt,name=replay,proto3" json:"replay,omitempty"`
-	// Under the safe strategy: accept the predicted harm, which the waves and the watch then ignore.
+	// Accept failed assertions and, under the safe strategy, the predicted harm, which the waves and the watch
+	// then ignore.
 	AcceptHarm bool `protobuf:"varint,600,opt,name=accept_harm,json=acceptHarm,proto3" json:"accept_harm,omitempty"`
-	// With dry_run: nodes do not connect to backends to predict harm. Implied for viewers.
+	// With dry_run: nodes do not connect to backends to predict harm or to run assertions. Implied for viewers.
 	NoBackendContact bool `protobuf:"varint,601,opt,name=no_backend_contact,json=noBackendContact,proto3" json:"no_backend_contact,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -957,6 +958,8 @@ type ApplyEvent struct {
 	//	*ApplyEvent_Rollout
 	//	*ApplyEvent_Replay
 	//	*ApplyEvent_WaitingFor
+	//	*ApplyEvent_Testing
+	//	*ApplyEvent_Assertions
 	Event         isApplyEvent_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1062,6 +1065,24 @@ func (x *ApplyEvent) GetWaitingFor() uint64 {
 	return 0
 }
 
+func (x *ApplyEvent) GetTesting() uint32 {
+	if x != nil {
+		if x, ok := x.Event.(*ApplyEvent_Testing); ok {
+			return x.Testing
+		}
+	}
+	return 0
+}
+
+func (x *ApplyEvent) GetAssertions() *AssertionResults {
+	if x != nil {
+		if x, ok := x.Event.(*ApplyEvent_Assertions); ok {
+			return x.Assertions
+		}
+	}
+	return nil
+}
+
 type isApplyEvent_Event interface {
 	isApplyEvent_Event()
 }
@@ -1098,6 +1119,16 @@ type ApplyEvent_WaitingFor struct {
 	WaitingFor uint64 `protobuf:"varint,540,opt,name=waiting_for,json=waitingFor,proto3,oneof"`
 }
 
+type ApplyEvent_Testing struct {
+	// This many assertions are about to run.
+	Testing uint32 `protobuf:"varint,720,opt,name=testing,proto3,oneof"`
+}
+
+type ApplyEvent_Assertions struct {
+	// Except in Test, a Problem follows for each failure.
+	Assertions *AssertionResults `protobuf:"bytes,721,opt,name=assertions,proto3,oneof"`
+}
+
 func (*ApplyEvent_Problem) isApplyEvent_Event() {}
 
 func (*ApplyEvent_Change) isApplyEvent_Event() {}
@@ -1111,6 +1142,158 @@ func (*ApplyEvent_Rollout) isApplyEvent_Event() {}
 func (*ApplyEvent_Replay) isApplyEvent_Event() {}
 
 func (*ApplyEvent_WaitingFor) isApplyEvent_Event() {}
+
+func (*ApplyEvent_Testing) isApplyEvent_Event() {}
+
+func (*ApplyEvent_Assertions) isApplyEvent_Event() {}
+
+type AssertionResults struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order of the config.
+	Results       []*AssertionResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssertionResults) Reset() {
+	*x = AssertionResults{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssertionResults) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssertionResults) ProtoMessage() {}
+
+func (x *AssertionResults) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssertionResults.ProtoReflect.Descriptor instead.
+func (*AssertionResults) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AssertionResults) GetResults() []*AssertionResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+type AssertionResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	// The assertion's position, as in Problem.
+	Line uint32 `protobuf:"varint,2,opt,name=line,proto3" json:"line,omitempty"`
+	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	// What was expected and what happened instead. Empty if the assertion holds.
+	Failure string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The status of the last response, or zero, and what produced it.
+	Status        uint32 `protobuf:"varint,5,opt,name=status,proto3" json:"status,omitempty"`
+	Route         string `protobuf:"bytes,6,opt,name=route,proto3" json:"route,omitempty"`
+	Backend       string `protobuf:"bytes,7,opt,name=backend,proto3" json:"backend,omitempty"`
+	Node          string `protobuf:"bytes,8,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssertionResult) Reset() {
+	*x = AssertionResult{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssertionResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssertionResult) ProtoMessage() {}
+
+func (x *AssertionResult) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssertionResult.ProtoReflect.Descriptor instead.
+func (*AssertionResult) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AssertionResult) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *AssertionResult) GetLine() uint32 {
+	if x != nil {
+		return x.Line
+	}
+	return 0
+}
+
+func (x *AssertionResult) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *AssertionResult) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *AssertionResult) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *AssertionResult) GetRoute() string {
+	if x != nil {
+		return x.Route
+	}
+	return ""
+}
+
+func (x *AssertionResult) GetBackend() string {
+	if x != nil {
+		return x.Backend
+	}
+	return ""
+}
+
+func (x *AssertionResult) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
 
 // ReplayResult describes how a config would have affected recent requests.
 type ReplayResult struct {
@@ -1129,7 +1312,7 @@ type ReplayResult struct {
 
 func (x *ReplayResult) Reset() {
 	*x = ReplayResult{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[9]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +1324,7 @@ func (x *ReplayResult) String() string {
 func (*ReplayResult) ProtoMessage() {}
 
 func (x *ReplayResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[9]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +1337,7 @@ func (x *ReplayResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayResult.ProtoReflect.Descriptor instead.
 func (*ReplayResult) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{9}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplayResult) GetSum() *v1.Replay {
@@ -1199,7 +1382,7 @@ type ShareChange struct {
 
 func (x *ShareChange) Reset() {
 	*x = ShareChange{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1394,7 @@ func (x *ShareChange) String() string {
 func (*ShareChange) ProtoMessage() {}
 
 func (x *ShareChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[10]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1407,7 @@ func (x *ShareChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareChange.ProtoReflect.Descriptor instead.
 func (*ShareChange) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ShareChange) GetRoute() string {
@@ -1259,7 +1442,7 @@ type BackendShare struct {
 
 func (x *BackendShare) Reset() {
 	*x = BackendShare{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1454,7 @@ func (x *BackendShare) String() string {
 func (*BackendShare) ProtoMessage() {}
 
 func (x *BackendShare) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[11]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1467,7 @@ func (x *BackendShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendShare.ProtoReflect.Descriptor instead.
 func (*BackendShare) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BackendShare) GetAddress() string {
@@ -1322,7 +1505,7 @@ type NodeReplay struct {
 
 func (x *NodeReplay) Reset() {
 	*x = NodeReplay{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1334,7 +1517,7 @@ func (x *NodeReplay) String() string {
 func (*NodeReplay) ProtoMessage() {}
 
 func (x *NodeReplay) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[12]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1347,7 +1530,7 @@ func (x *NodeReplay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReplay.ProtoReflect.Descriptor instead.
 func (*NodeReplay) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *NodeReplay) GetName() string {
@@ -1395,7 +1578,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1590,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[13]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1603,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Problem) GetLine() uint32 {
@@ -1470,7 +1653,7 @@ type Opening struct {
 
 func (x *Opening) Reset() {
 	*x = Opening{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1482,7 +1665,7 @@ func (x *Opening) String() string {
 func (*Opening) ProtoMessage() {}
 
 func (x *Opening) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[14]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1495,7 +1678,7 @@ func (x *Opening) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Opening.ProtoReflect.Descriptor instead.
 func (*Opening) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Opening) GetRoute() string {
@@ -1529,7 +1712,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1724,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1737,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Change) GetAction() ChangeAction {
@@ -1604,7 +1787,7 @@ type NodeProgress struct {
 
 func (x *NodeProgress) Reset() {
 	*x = NodeProgress{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1799,7 @@ func (x *NodeProgress) String() string {
 func (*NodeProgress) ProtoMessage() {}
 
 func (x *NodeProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1812,7 @@ func (x *NodeProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProgress.ProtoReflect.Descriptor instead.
 func (*NodeProgress) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *NodeProgress) GetName() string {
@@ -1673,7 +1856,7 @@ type ApplyResult struct {
 
 func (x *ApplyResult) Reset() {
 	*x = ApplyResult{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1868,7 @@ func (x *ApplyResult) String() string {
 func (*ApplyResult) ProtoMessage() {}
 
 func (x *ApplyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1881,7 @@ func (x *ApplyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResult.ProtoReflect.Descriptor instead.
 func (*ApplyResult) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ApplyResult) GetOutcome() ApplyOutcome {
@@ -1761,7 +1944,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1956,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1969,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DiffRequest) GetPart() *FilePart {
@@ -1815,7 +1998,7 @@ type DiffResponse struct {
 
 func (x *DiffResponse) Reset() {
 	*x = DiffResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +2010,7 @@ func (x *DiffResponse) String() string {
 func (*DiffResponse) ProtoMessage() {}
 
 func (x *DiffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +2023,7 @@ func (x *DiffResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffResponse.ProtoReflect.Descriptor instead.
 func (*DiffResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DiffResponse) GetProblems() []*Problem {
@@ -1875,7 +2058,7 @@ type DiffRevisionsRequest struct {
 
 func (x *DiffRevisionsRequest) Reset() {
 	*x = DiffRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +2070,7 @@ func (x *DiffRevisionsRequest) String() string {
 func (*DiffRevisionsRequest) ProtoMessage() {}
 
 func (x *DiffRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +2083,7 @@ func (x *DiffRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*DiffRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DiffRevisionsRequest) GetFrom() uint64 {
@@ -1926,7 +2109,7 @@ type DiffRevisionsResponse struct {
 
 func (x *DiffRevisionsResponse) Reset() {
 	*x = DiffRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1938,7 +2121,7 @@ func (x *DiffRevisionsResponse) String() string {
 func (*DiffRevisionsResponse) ProtoMessage() {}
 
 func (x *DiffRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1951,7 +2134,7 @@ func (x *DiffRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*DiffRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DiffRevisionsResponse) GetChanges() []*Change {
@@ -1969,7 +2152,7 @@ type GetApplyRequest struct {
 
 func (x *GetApplyRequest) Reset() {
 	*x = GetApplyRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2164,7 @@ func (x *GetApplyRequest) String() string {
 func (*GetApplyRequest) ProtoMessage() {}
 
 func (x *GetApplyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2177,7 @@ func (x *GetApplyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetApplyRequest.ProtoReflect.Descriptor instead.
 func (*GetApplyRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
 }
 
 type GetApplyResponse struct {
@@ -2007,7 +2190,7 @@ type GetApplyResponse struct {
 
 func (x *GetApplyResponse) Reset() {
 	*x = GetApplyResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2202,7 @@ func (x *GetApplyResponse) String() string {
 func (*GetApplyResponse) ProtoMessage() {}
 
 func (x *GetApplyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2215,7 @@ func (x *GetApplyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetApplyResponse.ProtoReflect.Descriptor instead.
 func (*GetApplyResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetApplyResponse) GetApply() *ApplyProgress {
@@ -2065,7 +2248,7 @@ type ApplyProgress struct {
 
 func (x *ApplyProgress) Reset() {
 	*x = ApplyProgress{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2260,7 @@ func (x *ApplyProgress) String() string {
 func (*ApplyProgress) ProtoMessage() {}
 
 func (x *ApplyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2273,7 @@ func (x *ApplyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyProgress.ProtoReflect.Descriptor instead.
 func (*ApplyProgress) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ApplyProgress) GetRevision() uint64 {
@@ -2171,7 +2354,7 @@ type GetClusterRequest struct {
 
 func (x *GetClusterRequest) Reset() {
 	*x = GetClusterRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2366,7 @@ func (x *GetClusterRequest) String() string {
 func (*GetClusterRequest) ProtoMessage() {}
 
 func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2379,7 @@ func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 type GetClusterResponse struct {
@@ -2209,7 +2392,7 @@ type GetClusterResponse struct {
 
 func (x *GetClusterResponse) Reset() {
 	*x = GetClusterResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2221,7 +2404,7 @@ func (x *GetClusterResponse) String() string {
 func (*GetClusterResponse) ProtoMessage() {}
 
 func (x *GetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2234,7 +2417,7 @@ func (x *GetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetClusterResponse) GetName() string {
@@ -2253,7 +2436,7 @@ type RenameClusterRequest struct {
 
 func (x *RenameClusterRequest) Reset() {
 	*x = RenameClusterRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2265,7 +2448,7 @@ func (x *RenameClusterRequest) String() string {
 func (*RenameClusterRequest) ProtoMessage() {}
 
 func (x *RenameClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2278,7 +2461,7 @@ func (x *RenameClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameClusterRequest.ProtoReflect.Descriptor instead.
 func (*RenameClusterRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RenameClusterRequest) GetName() string {
@@ -2296,7 +2479,7 @@ type RenameClusterResponse struct {
 
 func (x *RenameClusterResponse) Reset() {
 	*x = RenameClusterResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2491,7 @@ func (x *RenameClusterResponse) String() string {
 func (*RenameClusterResponse) ProtoMessage() {}
 
 func (x *RenameClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2504,7 @@ func (x *RenameClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameClusterResponse.ProtoReflect.Descriptor instead.
 func (*RenameClusterResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 type GetStatusRequest struct {
@@ -2334,7 +2517,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2346,7 +2529,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2359,7 +2542,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetStatusRequest) GetAll() bool {
@@ -2392,7 +2575,7 @@ type GetStatusResponse struct {
 
 func (x *GetStatusResponse) Reset() {
 	*x = GetStatusResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2404,7 +2587,7 @@ func (x *GetStatusResponse) String() string {
 func (*GetStatusResponse) ProtoMessage() {}
 
 func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2417,7 +2600,7 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetStatusResponse) GetStaleNames() []*v1.StaleName {
@@ -2510,7 +2693,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2522,7 +2705,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2535,7 +2718,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -2632,7 +2815,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2644,7 +2827,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2657,7 +2840,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetConfigRequest) GetRevision() uint64 {
@@ -2678,7 +2861,7 @@ type GetConfigResponse struct {
 
 func (x *GetConfigResponse) Reset() {
 	*x = GetConfigResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2873,7 @@ func (x *GetConfigResponse) String() string {
 func (*GetConfigResponse) ProtoMessage() {}
 
 func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2886,7 @@ func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetConfigResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetConfigResponse) GetRevision() uint64 {
@@ -2735,7 +2918,7 @@ type ListRoutesRequest struct {
 
 func (x *ListRoutesRequest) Reset() {
 	*x = ListRoutesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +2930,7 @@ func (x *ListRoutesRequest) String() string {
 func (*ListRoutesRequest) ProtoMessage() {}
 
 func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +2943,7 @@ func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 type ListRoutesResponse struct {
@@ -2772,7 +2955,7 @@ type ListRoutesResponse struct {
 
 func (x *ListRoutesResponse) Reset() {
 	*x = ListRoutesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2784,7 +2967,7 @@ func (x *ListRoutesResponse) String() string {
 func (*ListRoutesResponse) ProtoMessage() {}
 
 func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2797,7 +2980,7 @@ func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListRoutesResponse) GetRoutes() []*RouteSummary {
@@ -2835,7 +3018,7 @@ type RouteSummary struct {
 
 func (x *RouteSummary) Reset() {
 	*x = RouteSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +3030,7 @@ func (x *RouteSummary) String() string {
 func (*RouteSummary) ProtoMessage() {}
 
 func (x *RouteSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +3043,7 @@ func (x *RouteSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteSummary.ProtoReflect.Descriptor instead.
 func (*RouteSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RouteSummary) GetName() string {
@@ -2962,7 +3145,7 @@ type ListBackendsRequest struct {
 
 func (x *ListBackendsRequest) Reset() {
 	*x = ListBackendsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3157,7 @@ func (x *ListBackendsRequest) String() string {
 func (*ListBackendsRequest) ProtoMessage() {}
 
 func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3170,7 @@ func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackendsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 type ListBackendsResponse struct {
@@ -2999,7 +3182,7 @@ type ListBackendsResponse struct {
 
 func (x *ListBackendsResponse) Reset() {
 	*x = ListBackendsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3194,7 @@ func (x *ListBackendsResponse) String() string {
 func (*ListBackendsResponse) ProtoMessage() {}
 
 func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3207,7 @@ func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackendsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListBackendsResponse) GetBackends() []*BackendSummary {
@@ -3058,7 +3241,7 @@ type BackendSummary struct {
 
 func (x *BackendSummary) Reset() {
 	*x = BackendSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3253,7 @@ func (x *BackendSummary) String() string {
 func (*BackendSummary) ProtoMessage() {}
 
 func (x *BackendSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3266,7 @@ func (x *BackendSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendSummary.ProtoReflect.Descriptor instead.
 func (*BackendSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BackendSummary) GetRoute() string {
@@ -3176,7 +3359,7 @@ type EndpointSummary struct {
 
 func (x *EndpointSummary) Reset() {
 	*x = EndpointSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3371,7 @@ func (x *EndpointSummary) String() string {
 func (*EndpointSummary) ProtoMessage() {}
 
 func (x *EndpointSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3384,7 @@ func (x *EndpointSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointSummary.ProtoReflect.Descriptor instead.
 func (*EndpointSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *EndpointSummary) GetAddress() string {
@@ -3268,7 +3451,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3280,7 +3463,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3293,7 +3476,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 type ListCertificatesResponse struct {
@@ -3305,7 +3488,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3500,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3513,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*CertificateSummary {
@@ -3350,7 +3533,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3545,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3558,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RenewCertificateRequest) GetName() string {
@@ -3393,7 +3576,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3588,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3601,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 type GetLocalCaRequest struct {
@@ -3429,7 +3612,7 @@ type GetLocalCaRequest struct {
 
 func (x *GetLocalCaRequest) Reset() {
 	*x = GetLocalCaRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3624,7 @@ func (x *GetLocalCaRequest) String() string {
 func (*GetLocalCaRequest) ProtoMessage() {}
 
 func (x *GetLocalCaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3637,7 @@ func (x *GetLocalCaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLocalCaRequest.ProtoReflect.Descriptor instead.
 func (*GetLocalCaRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 type GetLocalCaResponse struct {
@@ -3467,7 +3650,7 @@ type GetLocalCaResponse struct {
 
 func (x *GetLocalCaResponse) Reset() {
 	*x = GetLocalCaResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3662,7 @@ func (x *GetLocalCaResponse) String() string {
 func (*GetLocalCaResponse) ProtoMessage() {}
 
 func (x *GetLocalCaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3675,7 @@ func (x *GetLocalCaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLocalCaResponse.ProtoReflect.Descriptor instead.
 func (*GetLocalCaResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetLocalCaResponse) GetCertificate() []byte {
@@ -3528,7 +3711,7 @@ type CertificateSummary struct {
 
 func (x *CertificateSummary) Reset() {
 	*x = CertificateSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3540,7 +3723,7 @@ func (x *CertificateSummary) String() string {
 func (*CertificateSummary) ProtoMessage() {}
 
 func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3553,7 +3736,7 @@ func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateSummary.ProtoReflect.Descriptor instead.
 func (*CertificateSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CertificateSummary) GetNames() []string {
@@ -3636,7 +3819,7 @@ type ListControlsRequest struct {
 
 func (x *ListControlsRequest) Reset() {
 	*x = ListControlsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3831,7 @@ func (x *ListControlsRequest) String() string {
 func (*ListControlsRequest) ProtoMessage() {}
 
 func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3844,7 @@ func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsRequest.ProtoReflect.Descriptor instead.
 func (*ListControlsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListControlsRequest) GetLocal() bool {
@@ -3680,7 +3863,7 @@ type ListControlsResponse struct {
 
 func (x *ListControlsResponse) Reset() {
 	*x = ListControlsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3692,7 +3875,7 @@ func (x *ListControlsResponse) String() string {
 func (*ListControlsResponse) ProtoMessage() {}
 
 func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3705,7 +3888,7 @@ func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsResponse.ProtoReflect.Descriptor instead.
 func (*ListControlsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListControlsResponse) GetControls() []*ControlSummary {
@@ -3741,7 +3924,7 @@ type ControlSummary struct {
 
 func (x *ControlSummary) Reset() {
 	*x = ControlSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3753,7 +3936,7 @@ func (x *ControlSummary) String() string {
 func (*ControlSummary) ProtoMessage() {}
 
 func (x *ControlSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3766,7 +3949,7 @@ func (x *ControlSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlSummary.ProtoReflect.Descriptor instead.
 func (*ControlSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ControlSummary) GetName() string {
@@ -3848,7 +4031,7 @@ type RemoveControlRequest struct {
 
 func (x *RemoveControlRequest) Reset() {
 	*x = RemoveControlRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +4043,7 @@ func (x *RemoveControlRequest) String() string {
 func (*RemoveControlRequest) ProtoMessage() {}
 
 func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +4056,7 @@ func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlRequest.ProtoReflect.Descriptor instead.
 func (*RemoveControlRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RemoveControlRequest) GetName() string {
@@ -3895,7 +4078,7 @@ type RemoveControlResponse struct {
 
 func (x *RemoveControlResponse) Reset() {
 	*x = RemoveControlResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3907,7 +4090,7 @@ func (x *RemoveControlResponse) String() string {
 func (*RemoveControlResponse) ProtoMessage() {}
 
 func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3920,7 +4103,7 @@ func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlResponse.ProtoReflect.Descriptor instead.
 func (*RemoveControlResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RemoveControlResponse) GetTokens() []string {
@@ -3947,7 +4130,7 @@ type ListRevisionsRequest struct {
 
 func (x *ListRevisionsRequest) Reset() {
 	*x = ListRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3959,7 +4142,7 @@ func (x *ListRevisionsRequest) String() string {
 func (*ListRevisionsRequest) ProtoMessage() {}
 
 func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3972,7 +4155,7 @@ func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListRevisionsRequest) GetLimit() uint32 {
@@ -3994,7 +4177,7 @@ type ListRevisionsResponse struct {
 
 func (x *ListRevisionsResponse) Reset() {
 	*x = ListRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4006,7 +4189,7 @@ func (x *ListRevisionsResponse) String() string {
 func (*ListRevisionsResponse) ProtoMessage() {}
 
 func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4019,7 +4202,7 @@ func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListRevisionsResponse) GetRevisions() []*RevisionSummary {
@@ -4049,7 +4232,7 @@ type RolledBackRevision struct {
 
 func (x *RolledBackRevision) Reset() {
 	*x = RolledBackRevision{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4061,7 +4244,7 @@ func (x *RolledBackRevision) String() string {
 func (*RolledBackRevision) ProtoMessage() {}
 
 func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4074,7 +4257,7 @@ func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBackRevision.ProtoReflect.Descriptor instead.
 func (*RolledBackRevision) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RolledBackRevision) GetRevision() *RevisionSummary {
@@ -4121,7 +4304,7 @@ type RevisionSummary struct {
 
 func (x *RevisionSummary) Reset() {
 	*x = RevisionSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4316,7 @@ func (x *RevisionSummary) String() string {
 func (*RevisionSummary) ProtoMessage() {}
 
 func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4329,7 @@ func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionSummary.ProtoReflect.Descriptor instead.
 func (*RevisionSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RevisionSummary) GetRevision() uint64 {
@@ -4230,7 +4413,7 @@ type RollbackRequest struct {
 
 func (x *RollbackRequest) Reset() {
 	*x = RollbackRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4242,7 +4425,7 @@ func (x *RollbackRequest) String() string {
 func (*RollbackRequest) ProtoMessage() {}
 
 func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4255,7 +4438,7 @@ func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
 func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RollbackRequest) GetRevision() uint64 {
@@ -4287,7 +4470,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4299,7 +4482,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4312,7 +4495,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ExplainRequest) GetMethod() string {
@@ -4369,7 +4552,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4564,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4577,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ExplainResponse) GetRoute() string {
@@ -4481,7 +4664,7 @@ type ExplainedForward struct {
 
 func (x *ExplainedForward) Reset() {
 	*x = ExplainedForward{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4493,7 +4676,7 @@ func (x *ExplainedForward) String() string {
 func (*ExplainedForward) ProtoMessage() {}
 
 func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4506,7 +4689,7 @@ func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedForward.ProtoReflect.Descriptor instead.
 func (*ExplainedForward) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ExplainedForward) GetMethod() string {
@@ -4549,7 +4732,7 @@ type ExplainedBackend struct {
 
 func (x *ExplainedBackend) Reset() {
 	*x = ExplainedBackend{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4561,7 +4744,7 @@ func (x *ExplainedBackend) String() string {
 func (*ExplainedBackend) ProtoMessage() {}
 
 func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4574,7 +4757,7 @@ func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedBackend.ProtoReflect.Descriptor instead.
 func (*ExplainedBackend) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ExplainedBackend) GetAddress() string {
@@ -4610,7 +4793,7 @@ type ListFailuresRequest struct {
 
 func (x *ListFailuresRequest) Reset() {
 	*x = ListFailuresRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4622,7 +4805,7 @@ func (x *ListFailuresRequest) String() string {
 func (*ListFailuresRequest) ProtoMessage() {}
 
 func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4635,7 +4818,7 @@ func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresRequest.ProtoReflect.Descriptor instead.
 func (*ListFailuresRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListFailuresRequest) GetLimit() uint32 {
@@ -4665,7 +4848,7 @@ type ListFailuresResponse struct {
 
 func (x *ListFailuresResponse) Reset() {
 	*x = ListFailuresResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4677,7 +4860,7 @@ func (x *ListFailuresResponse) String() string {
 func (*ListFailuresResponse) ProtoMessage() {}
 
 func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4690,7 +4873,7 @@ func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresResponse.ProtoReflect.Descriptor instead.
 func (*ListFailuresResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListFailuresResponse) GetFailed() []*ListedFailure {
@@ -4718,7 +4901,7 @@ type ListedFailure struct {
 
 func (x *ListedFailure) Reset() {
 	*x = ListedFailure{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4730,7 +4913,7 @@ func (x *ListedFailure) String() string {
 func (*ListedFailure) ProtoMessage() {}
 
 func (x *ListedFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4743,7 +4926,7 @@ func (x *ListedFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedFailure.ProtoReflect.Descriptor instead.
 func (*ListedFailure) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListedFailure) GetNode() string {
@@ -4772,7 +4955,7 @@ type ListSamplesRequest struct {
 
 func (x *ListSamplesRequest) Reset() {
 	*x = ListSamplesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4784,7 +4967,7 @@ func (x *ListSamplesRequest) String() string {
 func (*ListSamplesRequest) ProtoMessage() {}
 
 func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4797,7 +4980,7 @@ func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesRequest.ProtoReflect.Descriptor instead.
 func (*ListSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListSamplesRequest) GetRoutes() uint32 {
@@ -4823,7 +5006,7 @@ type ListSamplesResponse struct {
 
 func (x *ListSamplesResponse) Reset() {
 	*x = ListSamplesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4835,7 +5018,7 @@ func (x *ListSamplesResponse) String() string {
 func (*ListSamplesResponse) ProtoMessage() {}
 
 func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4848,7 +5031,7 @@ func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesResponse.ProtoReflect.Descriptor instead.
 func (*ListSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListSamplesResponse) GetNodes() []*NodeSample {
@@ -4870,7 +5053,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +5065,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +5078,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *NodeSample) GetNode() string {
@@ -4936,7 +5119,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4948,7 +5131,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4961,7 +5144,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DrainRequest) GetNode() string {
@@ -5017,7 +5200,7 @@ type DrainEvent struct {
 
 func (x *DrainEvent) Reset() {
 	*x = DrainEvent{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5029,7 +5212,7 @@ func (x *DrainEvent) String() string {
 func (*DrainEvent) ProtoMessage() {}
 
 func (x *DrainEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5042,7 +5225,7 @@ func (x *DrainEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainEvent.ProtoReflect.Descriptor instead.
 func (*DrainEvent) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DrainEvent) GetWaitingFor() []string {
@@ -5089,7 +5272,7 @@ type UndrainRequest struct {
 
 func (x *UndrainRequest) Reset() {
 	*x = UndrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5101,7 +5284,7 @@ func (x *UndrainRequest) String() string {
 func (*UndrainRequest) ProtoMessage() {}
 
 func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5114,7 +5297,7 @@ func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainRequest.ProtoReflect.Descriptor instead.
 func (*UndrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *UndrainRequest) GetNode() string {
@@ -5132,7 +5315,7 @@ type UndrainResponse struct {
 
 func (x *UndrainResponse) Reset() {
 	*x = UndrainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5144,7 +5327,7 @@ func (x *UndrainResponse) String() string {
 func (*UndrainResponse) ProtoMessage() {}
 
 func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5157,7 +5340,7 @@ func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainResponse.ProtoReflect.Descriptor instead.
 func (*UndrainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 type ExplainBackendRequest struct {
@@ -5172,7 +5355,7 @@ type ExplainBackendRequest struct {
 
 func (x *ExplainBackendRequest) Reset() {
 	*x = ExplainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5184,7 +5367,7 @@ func (x *ExplainBackendRequest) String() string {
 func (*ExplainBackendRequest) ProtoMessage() {}
 
 func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5197,7 +5380,7 @@ func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendRequest.ProtoReflect.Descriptor instead.
 func (*ExplainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ExplainBackendRequest) GetAddress() string {
@@ -5227,7 +5410,7 @@ type ExplainBackendResponse struct {
 
 func (x *ExplainBackendResponse) Reset() {
 	*x = ExplainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5239,7 +5422,7 @@ func (x *ExplainBackendResponse) String() string {
 func (*ExplainBackendResponse) ProtoMessage() {}
 
 func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5252,7 +5435,7 @@ func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendResponse.ProtoReflect.Descriptor instead.
 func (*ExplainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ExplainBackendResponse) GetNode() string {
@@ -5286,7 +5469,7 @@ type FindFilesRequest struct {
 
 func (x *FindFilesRequest) Reset() {
 	*x = FindFilesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5481,7 @@ func (x *FindFilesRequest) String() string {
 func (*FindFilesRequest) ProtoMessage() {}
 
 func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5494,7 @@ func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesRequest.ProtoReflect.Descriptor instead.
 func (*FindFilesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *FindFilesRequest) GetNames() []string {
@@ -5331,7 +5514,7 @@ type FindFilesResponse struct {
 
 func (x *FindFilesResponse) Reset() {
 	*x = FindFilesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5343,7 +5526,7 @@ func (x *FindFilesResponse) String() string {
 func (*FindFilesResponse) ProtoMessage() {}
 
 func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5356,7 +5539,7 @@ func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesResponse.ProtoReflect.Descriptor instead.
 func (*FindFilesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *FindFilesResponse) GetNames() []string {
@@ -5378,7 +5561,7 @@ type WatchEventsRequest struct {
 
 func (x *WatchEventsRequest) Reset() {
 	*x = WatchEventsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5390,7 +5573,7 @@ func (x *WatchEventsRequest) String() string {
 func (*WatchEventsRequest) ProtoMessage() {}
 
 func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5403,7 +5586,7 @@ func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsRequest.ProtoReflect.Descriptor instead.
 func (*WatchEventsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WatchEventsRequest) GetLimit() uint32 {
@@ -5432,7 +5615,7 @@ type WatchEventsResponse struct {
 
 func (x *WatchEventsResponse) Reset() {
 	*x = WatchEventsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5444,7 +5627,7 @@ func (x *WatchEventsResponse) String() string {
 func (*WatchEventsResponse) ProtoMessage() {}
 
 func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5457,7 +5640,7 @@ func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsResponse.ProtoReflect.Descriptor instead.
 func (*WatchEventsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WatchEventsResponse) GetEvents() []*Event {
@@ -5492,7 +5675,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5504,7 +5687,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5517,7 +5700,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Event) GetSequence() uint64 {
@@ -5576,7 +5759,7 @@ type DrainBackendRequest struct {
 
 func (x *DrainBackendRequest) Reset() {
 	*x = DrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5588,7 +5771,7 @@ func (x *DrainBackendRequest) String() string {
 func (*DrainBackendRequest) ProtoMessage() {}
 
 func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5601,7 +5784,7 @@ func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*DrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DrainBackendRequest) GetAddress() string {
@@ -5634,7 +5817,7 @@ type DrainBackendResponse struct {
 
 func (x *DrainBackendResponse) Reset() {
 	*x = DrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5646,7 +5829,7 @@ func (x *DrainBackendResponse) String() string {
 func (*DrainBackendResponse) ProtoMessage() {}
 
 func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5659,7 +5842,7 @@ func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*DrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DrainBackendResponse) GetDelivery() *Delivery {
@@ -5678,7 +5861,7 @@ type UndrainBackendRequest struct {
 
 func (x *UndrainBackendRequest) Reset() {
 	*x = UndrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5690,7 +5873,7 @@ func (x *UndrainBackendRequest) String() string {
 func (*UndrainBackendRequest) ProtoMessage() {}
 
 func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5703,7 +5886,7 @@ func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*UndrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *UndrainBackendRequest) GetAddress() string {
@@ -5722,7 +5905,7 @@ type UndrainBackendResponse struct {
 
 func (x *UndrainBackendResponse) Reset() {
 	*x = UndrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5734,7 +5917,7 @@ func (x *UndrainBackendResponse) String() string {
 func (*UndrainBackendResponse) ProtoMessage() {}
 
 func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5747,7 +5930,7 @@ func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*UndrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *UndrainBackendResponse) GetDelivery() *Delivery {
@@ -5774,7 +5957,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5786,7 +5969,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5799,7 +5982,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{83}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Delivery) GetNodes() uint32 {
@@ -5844,7 +6027,7 @@ type ChangeMembersResponse struct {
 
 func (x *ChangeMembersResponse) Reset() {
 	*x = ChangeMembersResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +6039,7 @@ func (x *ChangeMembersResponse) String() string {
 func (*ChangeMembersResponse) ProtoMessage() {}
 
 func (x *ChangeMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +6052,7 @@ func (x *ChangeMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembersResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMembersResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{84}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ChangeMembersResponse) GetDelivery() *Delivery {
@@ -5914,7 +6097,7 @@ type DeployEvent struct {
 
 func (x *DeployEvent) Reset() {
 	*x = DeployEvent{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5926,7 +6109,7 @@ func (x *DeployEvent) String() string {
 func (*DeployEvent) ProtoMessage() {}
 
 func (x *DeployEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5939,7 +6122,7 @@ func (x *DeployEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployEvent.ProtoReflect.Descriptor instead.
 func (*DeployEvent) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{85}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DeployEvent) GetProgress() string {
@@ -5978,7 +6161,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5990,7 +6173,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6003,7 +6186,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{86}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *PurgeResponse) GetDelivery() *Delivery {
@@ -6048,7 +6231,7 @@ type BeginMaintenanceRequest struct {
 
 func (x *BeginMaintenanceRequest) Reset() {
 	*x = BeginMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6060,7 +6243,7 @@ func (x *BeginMaintenanceRequest) String() string {
 func (*BeginMaintenanceRequest) ProtoMessage() {}
 
 func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6073,7 +6256,7 @@ func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{87}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *BeginMaintenanceRequest) GetRoute() string {
@@ -6107,7 +6290,7 @@ type BeginMaintenanceResponse struct {
 
 func (x *BeginMaintenanceResponse) Reset() {
 	*x = BeginMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6119,7 +6302,7 @@ func (x *BeginMaintenanceResponse) String() string {
 func (*BeginMaintenanceResponse) ProtoMessage() {}
 
 func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6132,7 +6315,7 @@ func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{88}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BeginMaintenanceResponse) GetDelivery() *Delivery {
@@ -6158,7 +6341,7 @@ type EndMaintenanceRequest struct {
 
 func (x *EndMaintenanceRequest) Reset() {
 	*x = EndMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6170,7 +6353,7 @@ func (x *EndMaintenanceRequest) String() string {
 func (*EndMaintenanceRequest) ProtoMessage() {}
 
 func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[89]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6183,7 +6366,7 @@ func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{89}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *EndMaintenanceRequest) GetRoute() string {
@@ -6202,7 +6385,7 @@ type EndMaintenanceResponse struct {
 
 func (x *EndMaintenanceResponse) Reset() {
 	*x = EndMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6214,7 +6397,7 @@ func (x *EndMaintenanceResponse) String() string {
 func (*EndMaintenanceResponse) ProtoMessage() {}
 
 func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[90]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6227,7 +6410,7 @@ func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{90}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *EndMaintenanceResponse) GetDelivery() *Delivery {
@@ -6245,7 +6428,7 @@ type ListMaintenanceRequest struct {
 
 func (x *ListMaintenanceRequest) Reset() {
 	*x = ListMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6440,7 @@ func (x *ListMaintenanceRequest) String() string {
 func (*ListMaintenanceRequest) ProtoMessage() {}
 
 func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[91]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6453,7 @@ func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{91}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{93}
 }
 
 type ListMaintenanceResponse struct {
@@ -6283,7 +6466,7 @@ type ListMaintenanceResponse struct {
 
 func (x *ListMaintenanceResponse) Reset() {
 	*x = ListMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[92]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6478,7 @@ func (x *ListMaintenanceResponse) String() string {
 func (*ListMaintenanceResponse) ProtoMessage() {}
 
 func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[92]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6491,7 @@ func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{92}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListMaintenanceResponse) GetRoutes() []*v1.Maintenance {
@@ -6328,7 +6511,7 @@ type ExplainFailureRequest struct {
 
 func (x *ExplainFailureRequest) Reset() {
 	*x = ExplainFailureRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[93]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6340,7 +6523,7 @@ func (x *ExplainFailureRequest) String() string {
 func (*ExplainFailureRequest) ProtoMessage() {}
 
 func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[93]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6353,7 +6536,7 @@ func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureRequest.ProtoReflect.Descriptor instead.
 func (*ExplainFailureRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{93}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ExplainFailureRequest) GetRequestId() string {
@@ -6374,7 +6557,7 @@ type ExplainFailureResponse struct {
 
 func (x *ExplainFailureResponse) Reset() {
 	*x = ExplainFailureResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[94]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6386,7 +6569,7 @@ func (x *ExplainFailureResponse) String() string {
 func (*ExplainFailureResponse) ProtoMessage() {}
 
 func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[94]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6399,7 +6582,7 @@ func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureResponse.ProtoReflect.Descriptor instead.
 func (*ExplainFailureResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{94}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExplainFailureResponse) GetNode() string {
@@ -6467,7 +6650,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\fApplyRequest\x12=\n" +
 	"\aoptions\x18\x01 \x01(\v2!.pyserve.operator.v1.ApplyOptionsH\x00R\aoptions\x123\n" +
 	"\x04part\x18\x02 \x01(\v2\x1d.pyserve.operator.v1.FilePartH\x00R\x04partB\t\n" +
-	"\amessage\"\x9e\x03\n" +
+	"\amessage\"\x85\x04\n" +
 	"\n" +
 	"ApplyEvent\x128\n" +
 	"\aproblem\x18\x01 \x01(\v2\x1c.pyserve.operator.v1.ProblemH\x00R\aproblem\x125\n" +
@@ -6477,8 +6660,23 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\arollout\x18\xfa\x01 \x01(\v2\".pyserve.operator.v1.RolloutStatusH\x00R\arollout\x12<\n" +
 	"\x06replay\x18\xf0\x01 \x01(\v2!.pyserve.operator.v1.ReplayResultH\x00R\x06replay\x12\"\n" +
 	"\vwaiting_for\x18\x9c\x04 \x01(\x04H\x00R\n" +
-	"waitingForB\a\n" +
-	"\x05event\"\xd4\x01\n" +
+	"waitingFor\x12\x1b\n" +
+	"\atesting\x18\xd0\x05 \x01(\rH\x00R\atesting\x12H\n" +
+	"\n" +
+	"assertions\x18\xd1\x05 \x01(\v2%.pyserve.operator.v1.AssertionResultsH\x00R\n" +
+	"assertionsB\a\n" +
+	"\x05event\"R\n" +
+	"\x10AssertionResults\x12>\n" +
+	"\aresults\x18\x01 \x03(\v2$.pyserve.operator.v1.AssertionResultR\aresults\"\xc1\x01\n" +
+	"\x0fAssertionResult\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +
+	"\x04line\x18\x02 \x01(\rR\x04line\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\x12\x18\n" +
+	"\afailure\x18\x04 \x01(\tR\afailure\x12\x16\n" +
+	"\x06status\x18\x05 \x01(\rR\x06status\x12\x14\n" +
+	"\x05route\x18\x06 \x01(\tR\x05route\x12\x18\n" +
+	"\abackend\x18\a \x01(\tR\abackend\x12\x12\n" +
+	"\x04node\x18\b \x01(\tR\x04node\"\xd4\x01\n" +
 	"\fReplayResult\x12*\n" +
 	"\x03sum\x18\x01 \x01(\v2\x18.pyserve.fleet.v1.ReplayR\x03sum\x125\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x1f.pyserve.operator.v1.NodeReplayR\x05nodes\x128\n" +
@@ -6875,10 +7073,11 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x15APPLY_OUTCOME_REFUSED\x10\x03\x12\x1c\n" +
 	"\x18APPLY_OUTCOME_INCOMPLETE\x10\x04\x12\x19\n" +
 	"\x15APPLY_OUTCOME_DRY_RUN\x10\x05\x12\x1a\n" +
-	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xdf%\n" +
+	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xaf&\n" +
 	"\bOperator\x12O\n" +
 	"\x05Apply\x12!.pyserve.operator.v1.ApplyRequest\x1a\x1f.pyserve.operator.v1.ApplyEvent(\x010\x01\x12M\n" +
-	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12]\n" +
+	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12N\n" +
+	"\x04Test\x12!.pyserve.operator.v1.ApplyRequest\x1a\x1f.pyserve.operator.v1.ApplyEvent(\x010\x01\x12]\n" +
 	"\n" +
 	"GetCluster\x12&.pyserve.operator.v1.GetClusterRequest\x1a'.pyserve.operator.v1.GetClusterResponse\x12f\n" +
 	"\rRenameCluster\x12).pyserve.operator.v1.RenameClusterRequest\x1a*.pyserve.operator.v1.RenameClusterResponse\x12Z\n" +
@@ -6949,7 +7148,7 @@ func file_pyserve_operator_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
 var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(RolloutStrategy)(0),              // 0: pyserve.operator.v1.RolloutStrategy
 	(RolloutAction)(0),                // 1: pyserve.operator.v1.RolloutAction
@@ -6965,311 +7164,317 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*ChangeRolloutResponse)(nil),     // 11: pyserve.operator.v1.ChangeRolloutResponse
 	(*ApplyRequest)(nil),              // 12: pyserve.operator.v1.ApplyRequest
 	(*ApplyEvent)(nil),                // 13: pyserve.operator.v1.ApplyEvent
-	(*ReplayResult)(nil),              // 14: pyserve.operator.v1.ReplayResult
-	(*ShareChange)(nil),               // 15: pyserve.operator.v1.ShareChange
-	(*BackendShare)(nil),              // 16: pyserve.operator.v1.BackendShare
-	(*NodeReplay)(nil),                // 17: pyserve.operator.v1.NodeReplay
-	(*Problem)(nil),                   // 18: pyserve.operator.v1.Problem
-	(*Opening)(nil),                   // 19: pyserve.operator.v1.Opening
-	(*Change)(nil),                    // 20: pyserve.operator.v1.Change
-	(*NodeProgress)(nil),              // 21: pyserve.operator.v1.NodeProgress
-	(*ApplyResult)(nil),               // 22: pyserve.operator.v1.ApplyResult
-	(*DiffRequest)(nil),               // 23: pyserve.operator.v1.DiffRequest
-	(*DiffResponse)(nil),              // 24: pyserve.operator.v1.DiffResponse
-	(*DiffRevisionsRequest)(nil),      // 25: pyserve.operator.v1.DiffRevisionsRequest
-	(*DiffRevisionsResponse)(nil),     // 26: pyserve.operator.v1.DiffRevisionsResponse
-	(*GetApplyRequest)(nil),           // 27: pyserve.operator.v1.GetApplyRequest
-	(*GetApplyResponse)(nil),          // 28: pyserve.operator.v1.GetApplyResponse
-	(*ApplyProgress)(nil),             // 29: pyserve.operator.v1.ApplyProgress
-	(*GetClusterRequest)(nil),         // 30: pyserve.operator.v1.GetClusterRequest
-	(*GetClusterResponse)(nil),        // 31: pyserve.operator.v1.GetClusterResponse
-	(*RenameClusterRequest)(nil),      // 32: pyserve.operator.v1.RenameClusterRequest
-	(*RenameClusterResponse)(nil),     // 33: pyserve.operator.v1.RenameClusterResponse
-	(*GetStatusRequest)(nil),          // 34: pyserve.operator.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),         // 35: pyserve.operator.v1.GetStatusResponse
-	(*NodeStatus)(nil),                // 36: pyserve.operator.v1.NodeStatus
-	(*GetConfigRequest)(nil),          // 37: pyserve.operator.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),         // 38: pyserve.operator.v1.GetConfigResponse
-	(*ListRoutesRequest)(nil),         // 39: pyserve.operator.v1.ListRoutesRequest
-	(*ListRoutesResponse)(nil),        // 40: pyserve.operator.v1.ListRoutesResponse
-	(*RouteSummary)(nil),              // 41: pyserve.operator.v1.RouteSummary
-	(*ListBackendsRequest)(nil),       // 42: pyserve.operator.v1.ListBackendsRequest
-	(*ListBackendsResponse)(nil),      // 43: pyserve.operator.v1.ListBackendsResponse
-	(*BackendSummary)(nil),            // 44: pyserve.operator.v1.BackendSummary
-	(*EndpointSummary)(nil),           // 45: pyserve.operator.v1.EndpointSummary
-	(*ListCertificatesRequest)(nil),   // 46: pyserve.operator.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 47: pyserve.operator.v1.ListCertificatesResponse
-	(*RenewCertificateRequest)(nil),   // 48: pyserve.operator.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil),  // 49: pyserve.operator.v1.RenewCertificateResponse
-	(*GetLocalCaRequest)(nil),         // 50: pyserve.operator.v1.GetLocalCaRequest
-	(*GetLocalCaResponse)(nil),        // 51: pyserve.operator.v1.GetLocalCaResponse
-	(*CertificateSummary)(nil),        // 52: pyserve.operator.v1.CertificateSummary
-	(*ListControlsRequest)(nil),       // 53: pyserve.operator.v1.ListControlsRequest
-	(*ListControlsResponse)(nil),      // 54: pyserve.operator.v1.ListControlsResponse
-	(*ControlSummary)(nil),            // 55: pyserve.operator.v1.ControlSummary
-	(*RemoveControlRequest)(nil),      // 56: pyserve.operator.v1.RemoveControlRequest
-	(*RemoveControlResponse)(nil),     // 57: pyserve.operator.v1.RemoveControlResponse
-	(*ListRevisionsRequest)(nil),      // 58: pyserve.operator.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),     // 59: pyserve.operator.v1.ListRevisionsResponse
-	(*RolledBackRevision)(nil),        // 60: pyserve.operator.v1.RolledBackRevision
-	(*RevisionSummary)(nil),           // 61: pyserve.operator.v1.RevisionSummary
-	(*RollbackRequest)(nil),           // 62: pyserve.operator.v1.RollbackRequest
-	(*ExplainRequest)(nil),            // 63: pyserve.operator.v1.ExplainRequest
-	(*ExplainResponse)(nil),           // 64: pyserve.operator.v1.ExplainResponse
-	(*ExplainedForward)(nil),          // 65: pyserve.operator.v1.ExplainedForward
-	(*ExplainedBackend)(nil),          // 66: pyserve.operator.v1.ExplainedBackend
-	(*ListFailuresRequest)(nil),       // 67: pyserve.operator.v1.ListFailuresRequest
-	(*ListFailuresResponse)(nil),      // 68: pyserve.operator.v1.ListFailuresResponse
-	(*ListedFailure)(nil),             // 69: pyserve.operator.v1.ListedFailure
-	(*ListSamplesRequest)(nil),        // 70: pyserve.operator.v1.ListSamplesRequest
-	(*ListSamplesResponse)(nil),       // 71: pyserve.operator.v1.ListSamplesResponse
-	(*NodeSample)(nil),                // 72: pyserve.operator.v1.NodeSample
-	(*DrainRequest)(nil),              // 73: pyserve.operator.v1.DrainRequest
-	(*DrainEvent)(nil),                // 74: pyserve.operator.v1.DrainEvent
-	(*UndrainRequest)(nil),            // 75: pyserve.operator.v1.UndrainRequest
-	(*UndrainResponse)(nil),           // 76: pyserve.operator.v1.UndrainResponse
-	(*ExplainBackendRequest)(nil),     // 77: pyserve.operator.v1.ExplainBackendRequest
-	(*ExplainBackendResponse)(nil),    // 78: pyserve.operator.v1.ExplainBackendResponse
-	(*FindFilesRequest)(nil),          // 79: pyserve.operator.v1.FindFilesRequest
-	(*FindFilesResponse)(nil),         // 80: pyserve.operator.v1.FindFilesResponse
-	(*WatchEventsRequest)(nil),        // 81: pyserve.operator.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),       // 82: pyserve.operator.v1.WatchEventsResponse
-	(*Event)(nil),                     // 83: pyserve.operator.v1.Event
-	(*DrainBackendRequest)(nil),       // 84: pyserve.operator.v1.DrainBackendRequest
-	(*DrainBackendResponse)(nil),      // 85: pyserve.operator.v1.DrainBackendResponse
-	(*UndrainBackendRequest)(nil),     // 86: pyserve.operator.v1.UndrainBackendRequest
-	(*UndrainBackendResponse)(nil),    // 87: pyserve.operator.v1.UndrainBackendResponse
-	(*Delivery)(nil),                  // 88: pyserve.operator.v1.Delivery
-	(*ChangeMembersResponse)(nil),     // 89: pyserve.operator.v1.ChangeMembersResponse
-	(*DeployEvent)(nil),               // 90: pyserve.operator.v1.DeployEvent
-	(*PurgeResponse)(nil),             // 91: pyserve.operator.v1.PurgeResponse
-	(*BeginMaintenanceRequest)(nil),   // 92: pyserve.operator.v1.BeginMaintenanceRequest
-	(*BeginMaintenanceResponse)(nil),  // 93: pyserve.operator.v1.BeginMaintenanceResponse
-	(*EndMaintenanceRequest)(nil),     // 94: pyserve.operator.v1.EndMaintenanceRequest
-	(*EndMaintenanceResponse)(nil),    // 95: pyserve.operator.v1.EndMaintenanceResponse
-	(*ListMaintenanceRequest)(nil),    // 96: pyserve.operator.v1.ListMaintenanceRequest
-	(*ListMaintenanceResponse)(nil),   // 97: pyserve.operator.v1.ListMaintenanceResponse
-	(*ExplainFailureRequest)(nil),     // 98: pyserve.operator.v1.ExplainFailureRequest
-	(*ExplainFailureResponse)(nil),    // 99: pyserve.operator.v1.ExplainFailureResponse
-	nil,                               // 100: pyserve.operator.v1.BackendSummary.NodesEntry
-	nil,                               // 101: pyserve.operator.v1.EndpointSummary.NodesEntry
-	(*durationpb.Duration)(nil),       // 102: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 103: google.protobuf.Timestamp
-	(*v1.Replay)(nil),                 // 104: pyserve.fleet.v1.Replay
-	(*v1.StaleName)(nil),              // 105: pyserve.fleet.v1.StaleName
-	(*StaleSource)(nil),               // 106: pyserve.operator.v1.StaleSource
-	(*v1.ListenerStatus)(nil),         // 107: pyserve.fleet.v1.ListenerStatus
-	(*v1.FailedRequest)(nil),          // 108: pyserve.fleet.v1.FailedRequest
-	(*v1.Sample)(nil),                 // 109: pyserve.fleet.v1.Sample
-	(*v1.Evidence)(nil),               // 110: pyserve.fleet.v1.Evidence
-	(*DeploySummary)(nil),             // 111: pyserve.operator.v1.DeploySummary
-	(*v1.Maintenance)(nil),            // 112: pyserve.fleet.v1.Maintenance
-	(*ListProblemsRequest)(nil),       // 113: pyserve.operator.v1.ListProblemsRequest
-	(*GetTrafficRequest)(nil),         // 114: pyserve.operator.v1.GetTrafficRequest
-	(*GetTrafficHistoryRequest)(nil),  // 115: pyserve.operator.v1.GetTrafficHistoryRequest
-	(*GetRoutePoliciesRequest)(nil),   // 116: pyserve.operator.v1.GetRoutePoliciesRequest
-	(*ListServicesRequest)(nil),       // 117: pyserve.operator.v1.ListServicesRequest
-	(*AddMembersRequest)(nil),         // 118: pyserve.operator.v1.AddMembersRequest
-	(*RemoveMembersRequest)(nil),      // 119: pyserve.operator.v1.RemoveMembersRequest
-	(*ReplaceMembersRequest)(nil),     // 120: pyserve.operator.v1.ReplaceMembersRequest
-	(*DeployRequest)(nil),             // 121: pyserve.operator.v1.DeployRequest
-	(*ListDeploysRequest)(nil),        // 122: pyserve.operator.v1.ListDeploysRequest
-	(*PurgeRequest)(nil),              // 123: pyserve.operator.v1.PurgeRequest
-	(*CreateTeamRequest)(nil),         // 124: pyserve.operator.v1.CreateTeamRequest
-	(*UpdateTeamRequest)(nil),         // 125: pyserve.operator.v1.UpdateTeamRequest
-	(*DeleteTeamRequest)(nil),         // 126: pyserve.operator.v1.DeleteTeamRequest
-	(*ListTeamsRequest)(nil),          // 127: pyserve.operator.v1.ListTeamsRequest
-	(*ListProblemsResponse)(nil),      // 128: pyserve.operator.v1.ListProblemsResponse
-	(*GetTrafficResponse)(nil),        // 129: pyserve.operator.v1.GetTrafficResponse
-	(*GetTrafficHistoryResponse)(nil), // 130: pyserve.operator.v1.GetTrafficHistoryResponse
-	(*GetRoutePoliciesResponse)(nil),  // 131: pyserve.operator.v1.GetRoutePoliciesResponse
-	(*ListServicesResponse)(nil),      // 132: pyserve.operator.v1.ListServicesResponse
-	(*ListDeploysResponse)(nil),       // 133: pyserve.operator.v1.ListDeploysResponse
-	(*CreateTeamResponse)(nil),        // 134: pyserve.operator.v1.CreateTeamResponse
-	(*UpdateTeamResponse)(nil),        // 135: pyserve.operator.v1.UpdateTeamResponse
-	(*DeleteTeamResponse)(nil),        // 136: pyserve.operator.v1.DeleteTeamResponse
-	(*ListTeamsResponse)(nil),         // 137: pyserve.operator.v1.ListTeamsResponse
+	(*AssertionResults)(nil),          // 14: pyserve.operator.v1.AssertionResults
+	(*AssertionResult)(nil),           // 15: pyserve.operator.v1.AssertionResult
+	(*ReplayResult)(nil),              // 16: pyserve.operator.v1.ReplayResult
+	(*ShareChange)(nil),               // 17: pyserve.operator.v1.ShareChange
+	(*BackendShare)(nil),              // 18: pyserve.operator.v1.BackendShare
+	(*NodeReplay)(nil),                // 19: pyserve.operator.v1.NodeReplay
+	(*Problem)(nil),                   // 20: pyserve.operator.v1.Problem
+	(*Opening)(nil),                   // 21: pyserve.operator.v1.Opening
+	(*Change)(nil),                    // 22: pyserve.operator.v1.Change
+	(*NodeProgress)(nil),              // 23: pyserve.operator.v1.NodeProgress
+	(*ApplyResult)(nil),               // 24: pyserve.operator.v1.ApplyResult
+	(*DiffRequest)(nil),               // 25: pyserve.operator.v1.DiffRequest
+	(*DiffResponse)(nil),              // 26: pyserve.operator.v1.DiffResponse
+	(*DiffRevisionsRequest)(nil),      // 27: pyserve.operator.v1.DiffRevisionsRequest
+	(*DiffRevisionsResponse)(nil),     // 28: pyserve.operator.v1.DiffRevisionsResponse
+	(*GetApplyRequest)(nil),           // 29: pyserve.operator.v1.GetApplyRequest
+	(*GetApplyResponse)(nil),          // 30: pyserve.operator.v1.GetApplyResponse
+	(*ApplyProgress)(nil),             // 31: pyserve.operator.v1.ApplyProgress
+	(*GetClusterRequest)(nil),         // 32: pyserve.operator.v1.GetClusterRequest
+	(*GetClusterResponse)(nil),        // 33: pyserve.operator.v1.GetClusterResponse
+	(*RenameClusterRequest)(nil),      // 34: pyserve.operator.v1.RenameClusterRequest
+	(*RenameClusterResponse)(nil),     // 35: pyserve.operator.v1.RenameClusterResponse
+	(*GetStatusRequest)(nil),          // 36: pyserve.operator.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),         // 37: pyserve.operator.v1.GetStatusResponse
+	(*NodeStatus)(nil),                // 38: pyserve.operator.v1.NodeStatus
+	(*GetConfigRequest)(nil),          // 39: pyserve.operator.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),         // 40: pyserve.operator.v1.GetConfigResponse
+	(*ListRoutesRequest)(nil),         // 41: pyserve.operator.v1.ListRoutesRequest
+	(*ListRoutesResponse)(nil),        // 42: pyserve.operator.v1.ListRoutesResponse
+	(*RouteSummary)(nil),              // 43: pyserve.operator.v1.RouteSummary
+	(*ListBackendsRequest)(nil),       // 44: pyserve.operator.v1.ListBackendsRequest
+	(*ListBackendsResponse)(nil),      // 45: pyserve.operator.v1.ListBackendsResponse
+	(*BackendSummary)(nil),            // 46: pyserve.operator.v1.BackendSummary
+	(*EndpointSummary)(nil),           // 47: pyserve.operator.v1.EndpointSummary
+	(*ListCertificatesRequest)(nil),   // 48: pyserve.operator.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 49: pyserve.operator.v1.ListCertificatesResponse
+	(*RenewCertificateRequest)(nil),   // 50: pyserve.operator.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),  // 51: pyserve.operator.v1.RenewCertificateResponse
+	(*GetLocalCaRequest)(nil),         // 52: pyserve.operator.v1.GetLocalCaRequest
+	(*GetLocalCaResponse)(nil),        // 53: pyserve.operator.v1.GetLocalCaResponse
+	(*CertificateSummary)(nil),        // 54: pyserve.operator.v1.CertificateSummary
+	(*ListControlsRequest)(nil),       // 55: pyserve.operator.v1.ListControlsRequest
+	(*ListControlsResponse)(nil),      // 56: pyserve.operator.v1.ListControlsResponse
+	(*ControlSummary)(nil),            // 57: pyserve.operator.v1.ControlSummary
+	(*RemoveControlRequest)(nil),      // 58: pyserve.operator.v1.RemoveControlRequest
+	(*RemoveControlResponse)(nil),     // 59: pyserve.operator.v1.RemoveControlResponse
+	(*ListRevisionsRequest)(nil),      // 60: pyserve.operator.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),     // 61: pyserve.operator.v1.ListRevisionsResponse
+	(*RolledBackRevision)(nil),        // 62: pyserve.operator.v1.RolledBackRevision
+	(*RevisionSummary)(nil),           // 63: pyserve.operator.v1.RevisionSummary
+	(*RollbackRequest)(nil),           // 64: pyserve.operator.v1.RollbackRequest
+	(*ExplainRequest)(nil),            // 65: pyserve.operator.v1.ExplainRequest
+	(*ExplainResponse)(nil),           // 66: pyserve.operator.v1.ExplainResponse
+	(*ExplainedForward)(nil),          // 67: pyserve.operator.v1.ExplainedForward
+	(*ExplainedBackend)(nil),          // 68: pyserve.operator.v1.ExplainedBackend
+	(*ListFailuresRequest)(nil),       // 69: pyserve.operator.v1.ListFailuresRequest
+	(*ListFailuresResponse)(nil),      // 70: pyserve.operator.v1.ListFailuresResponse
+	(*ListedFailure)(nil),             // 71: pyserve.operator.v1.ListedFailure
+	(*ListSamplesRequest)(nil),        // 72: pyserve.operator.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil),       // 73: pyserve.operator.v1.ListSamplesResponse
+	(*NodeSample)(nil),                // 74: pyserve.operator.v1.NodeSample
+	(*DrainRequest)(nil),              // 75: pyserve.operator.v1.DrainRequest
+	(*DrainEvent)(nil),                // 76: pyserve.operator.v1.DrainEvent
+	(*UndrainRequest)(nil),            // 77: pyserve.operator.v1.UndrainRequest
+	(*UndrainResponse)(nil),           // 78: pyserve.operator.v1.UndrainResponse
+	(*ExplainBackendRequest)(nil),     // 79: pyserve.operator.v1.ExplainBackendRequest
+	(*ExplainBackendResponse)(nil),    // 80: pyserve.operator.v1.ExplainBackendResponse
+	(*FindFilesRequest)(nil),          // 81: pyserve.operator.v1.FindFilesRequest
+	(*FindFilesResponse)(nil),         // 82: pyserve.operator.v1.FindFilesResponse
+	(*WatchEventsRequest)(nil),        // 83: pyserve.operator.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),       // 84: pyserve.operator.v1.WatchEventsResponse
+	(*Event)(nil),                     // 85: pyserve.operator.v1.Event
+	(*DrainBackendRequest)(nil),       // 86: pyserve.operator.v1.DrainBackendRequest
+	(*DrainBackendResponse)(nil),      // 87: pyserve.operator.v1.DrainBackendResponse
+	(*UndrainBackendRequest)(nil),     // 88: pyserve.operator.v1.UndrainBackendRequest
+	(*UndrainBackendResponse)(nil),    // 89: pyserve.operator.v1.UndrainBackendResponse
+	(*Delivery)(nil),                  // 90: pyserve.operator.v1.Delivery
+	(*ChangeMembersResponse)(nil),     // 91: pyserve.operator.v1.ChangeMembersResponse
+	(*DeployEvent)(nil),               // 92: pyserve.operator.v1.DeployEvent
+	(*PurgeResponse)(nil),             // 93: pyserve.operator.v1.PurgeResponse
+	(*BeginMaintenanceRequest)(nil),   // 94: pyserve.operator.v1.BeginMaintenanceRequest
+	(*BeginMaintenanceResponse)(nil),  // 95: pyserve.operator.v1.BeginMaintenanceResponse
+	(*EndMaintenanceRequest)(nil),     // 96: pyserve.operator.v1.EndMaintenanceRequest
+	(*EndMaintenanceResponse)(nil),    // 97: pyserve.operator.v1.EndMaintenanceResponse
+	(*ListMaintenanceRequest)(nil),    // 98: pyserve.operator.v1.ListMaintenanceRequest
+	(*ListMaintenanceResponse)(nil),   // 99: pyserve.operator.v1.ListMaintenanceResponse
+	(*ExplainFailureRequest)(nil),     // 100: pyserve.operator.v1.ExplainFailureRequest
+	(*ExplainFailureResponse)(nil),    // 101: pyserve.operator.v1.ExplainFailureResponse
+	nil,                               // 102: pyserve.operator.v1.BackendSummary.NodesEntry
+	nil,                               // 103: pyserve.operator.v1.EndpointSummary.NodesEntry
+	(*durationpb.Duration)(nil),       // 104: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),     // 105: google.protobuf.Timestamp
+	(*v1.Replay)(nil),                 // 106: pyserve.fleet.v1.Replay
+	(*v1.StaleName)(nil),              // 107: pyserve.fleet.v1.StaleName
+	(*StaleSource)(nil),               // 108: pyserve.operator.v1.StaleSource
+	(*v1.ListenerStatus)(nil),         // 109: pyserve.fleet.v1.ListenerStatus
+	(*v1.FailedRequest)(nil),          // 110: pyserve.fleet.v1.FailedRequest
+	(*v1.Sample)(nil),                 // 111: pyserve.fleet.v1.Sample
+	(*v1.Evidence)(nil),               // 112: pyserve.fleet.v1.Evidence
+	(*DeploySummary)(nil),             // 113: pyserve.operator.v1.DeploySummary
+	(*v1.Maintenance)(nil),            // 114: pyserve.fleet.v1.Maintenance
+	(*ListProblemsRequest)(nil),       // 115: pyserve.operator.v1.ListProblemsRequest
+	(*GetTrafficRequest)(nil),         // 116: pyserve.operator.v1.GetTrafficRequest
+	(*GetTrafficHistoryRequest)(nil),  // 117: pyserve.operator.v1.GetTrafficHistoryRequest
+	(*GetRoutePoliciesRequest)(nil),   // 118: pyserve.operator.v1.GetRoutePoliciesRequest
+	(*ListServicesRequest)(nil),       // 119: pyserve.operator.v1.ListServicesRequest
+	(*AddMembersRequest)(nil),         // 120: pyserve.operator.v1.AddMembersRequest
+	(*RemoveMembersRequest)(nil),      // 121: pyserve.operator.v1.RemoveMembersRequest
+	(*ReplaceMembersRequest)(nil),     // 122: pyserve.operator.v1.ReplaceMembersRequest
+	(*DeployRequest)(nil),             // 123: pyserve.operator.v1.DeployRequest
+	(*ListDeploysRequest)(nil),        // 124: pyserve.operator.v1.ListDeploysRequest
+	(*PurgeRequest)(nil),              // 125: pyserve.operator.v1.PurgeRequest
+	(*CreateTeamRequest)(nil),         // 126: pyserve.operator.v1.CreateTeamRequest
+	(*UpdateTeamRequest)(nil),         // 127: pyserve.operator.v1.UpdateTeamRequest
+	(*DeleteTeamRequest)(nil),         // 128: pyserve.operator.v1.DeleteTeamRequest
+	(*ListTeamsRequest)(nil),          // 129: pyserve.operator.v1.ListTeamsRequest
+	(*ListProblemsResponse)(nil),      // 130: pyserve.operator.v1.ListProblemsResponse
+	(*GetTrafficResponse)(nil),        // 131: pyserve.operator.v1.GetTrafficResponse
+	(*GetTrafficHistoryResponse)(nil), // 132: pyserve.operator.v1.GetTrafficHistoryResponse
+	(*GetRoutePoliciesResponse)(nil),  // 133: pyserve.operator.v1.GetRoutePoliciesResponse
+	(*ListServicesResponse)(nil),      // 134: pyserve.operator.v1.ListServicesResponse
+	(*ListDeploysResponse)(nil),       // 135: pyserve.operator.v1.ListDeploysResponse
+	(*CreateTeamResponse)(nil),        // 136: pyserve.operator.v1.CreateTeamResponse
+	(*UpdateTeamResponse)(nil),        // 137: pyserve.operator.v1.UpdateTeamResponse
+	(*DeleteTeamResponse)(nil),        // 138: pyserve.operator.v1.DeleteTeamResponse
+	(*ListTeamsResponse)(nil),         // 139: pyserve.operator.v1.ListTeamsResponse
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
-	102, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
+	104, // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
 	0,   // 1: pyserve.operator.v1.ApplyOptions.strategy:type_name -> pyserve.operator.v1.RolloutStrategy
-	103, // 2: pyserve.operator.v1.RolloutStatus.unproven_until:type_name -> google.protobuf.Timestamp
-	103, // 3: pyserve.operator.v1.RolloutStatus.locked_out_since:type_name -> google.protobuf.Timestamp
+	105, // 2: pyserve.operator.v1.RolloutStatus.unproven_until:type_name -> google.protobuf.Timestamp
+	105, // 3: pyserve.operator.v1.RolloutStatus.locked_out_since:type_name -> google.protobuf.Timestamp
 	7,   // 4: pyserve.operator.v1.GetRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	1,   // 5: pyserve.operator.v1.ChangeRolloutRequest.action:type_name -> pyserve.operator.v1.RolloutAction
 	7,   // 6: pyserve.operator.v1.ChangeRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	6,   // 7: pyserve.operator.v1.ApplyRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
 	5,   // 8: pyserve.operator.v1.ApplyRequest.part:type_name -> pyserve.operator.v1.FilePart
-	18,  // 9: pyserve.operator.v1.ApplyEvent.problem:type_name -> pyserve.operator.v1.Problem
-	20,  // 10: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
-	21,  // 11: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
-	22,  // 12: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
+	20,  // 9: pyserve.operator.v1.ApplyEvent.problem:type_name -> pyserve.operator.v1.Problem
+	22,  // 10: pyserve.operator.v1.ApplyEvent.change:type_name -> pyserve.operator.v1.Change
+	23,  // 11: pyserve.operator.v1.ApplyEvent.node:type_name -> pyserve.operator.v1.NodeProgress
+	24,  // 12: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
 	7,   // 13: pyserve.operator.v1.ApplyEvent.rollout:type_name -> pyserve.operator.v1.RolloutStatus
-	14,  // 14: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
-	104, // 15: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
-	17,  // 16: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
-	15,  // 17: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
-	16,  // 18: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
-	19,  // 19: pyserve.operator.v1.Problem.opens:type_name -> pyserve.operator.v1.Opening
-	2,   // 20: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
-	3,   // 21: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
-	4,   // 22: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
-	5,   // 23: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
-	18,  // 24: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
-	20,  // 25: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
-	20,  // 26: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
-	29,  // 27: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
-	103, // 28: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
-	103, // 29: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
-	21,  // 30: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
-	22,  // 31: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
-	105, // 32: pyserve.operator.v1.GetStatusResponse.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	36,  // 33: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
-	106, // 34: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
-	103, // 35: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	107, // 36: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	41,  // 37: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
-	44,  // 38: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
-	103, // 39: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
-	100, // 40: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
-	45,  // 41: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
-	103, // 42: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
-	101, // 43: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
-	52,  // 44: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
-	103, // 45: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
-	55,  // 46: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
-	61,  // 47: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
-	60,  // 48: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
-	61,  // 49: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
-	103, // 50: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
-	6,   // 51: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	65,  // 52: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
-	66,  // 53: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
-	69,  // 54: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
-	69,  // 55: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
-	108, // 56: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
-	72,  // 57: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
-	109, // 58: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
-	102, // 59: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
-	102, // 60: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
-	110, // 61: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
-	83,  // 62: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
-	103, // 63: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
-	88,  // 64: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	88,  // 65: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	88,  // 66: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	111, // 67: pyserve.operator.v1.DeployEvent.deploy:type_name -> pyserve.operator.v1.DeploySummary
-	89,  // 68: pyserve.operator.v1.DeployEvent.change:type_name -> pyserve.operator.v1.ChangeMembersResponse
-	88,  // 69: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	102, // 70: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
-	88,  // 71: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	103, // 72: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
-	88,  // 73: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	112, // 74: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
-	108, // 75: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
-	12,  // 76: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
-	23,  // 77: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
-	30,  // 78: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
-	32,  // 79: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
-	34,  // 80: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	34,  // 81: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	113, // 82: pyserve.operator.v1.Operator.ListProblems:input_type -> pyserve.operator.v1.ListProblemsRequest
-	37,  // 83: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
-	39,  // 84: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
-	42,  // 85: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
-	46,  // 86: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	48,  // 87: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
-	50,  // 88: pyserve.operator.v1.Operator.GetLocalCa:input_type -> pyserve.operator.v1.GetLocalCaRequest
-	53,  // 89: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	56,  // 90: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	58,  // 91: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	25,  // 92: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	27,  // 93: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	62,  // 94: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	63,  // 95: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	77,  // 96: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	98,  // 97: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	67,  // 98: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	70,  // 99: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	114, // 100: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
-	115, // 101: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
-	116, // 102: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
-	73,  // 103: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	75,  // 104: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	84,  // 105: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	86,  // 106: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	117, // 107: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
-	118, // 108: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
-	119, // 109: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
-	120, // 110: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
-	121, // 111: pyserve.operator.v1.Operator.Deploy:input_type -> pyserve.operator.v1.DeployRequest
-	122, // 112: pyserve.operator.v1.Operator.ListDeploys:input_type -> pyserve.operator.v1.ListDeploysRequest
-	92,  // 113: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	94,  // 114: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	123, // 115: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
-	96,  // 116: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	79,  // 117: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	124, // 118: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
-	125, // 119: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
-	126, // 120: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
-	127, // 121: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
-	8,   // 122: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 123: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	81,  // 124: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 125: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	24,  // 126: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	31,  // 127: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
-	33,  // 128: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
-	35,  // 129: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	35,  // 130: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	128, // 131: pyserve.operator.v1.Operator.ListProblems:output_type -> pyserve.operator.v1.ListProblemsResponse
-	38,  // 132: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	40,  // 133: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	43,  // 134: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	47,  // 135: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	49,  // 136: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	51,  // 137: pyserve.operator.v1.Operator.GetLocalCa:output_type -> pyserve.operator.v1.GetLocalCaResponse
-	54,  // 138: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	57,  // 139: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	59,  // 140: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	26,  // 141: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	28,  // 142: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 143: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	64,  // 144: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	78,  // 145: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	99,  // 146: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	68,  // 147: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	71,  // 148: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	129, // 149: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
-	130, // 150: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
-	131, // 151: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
-	74,  // 152: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	76,  // 153: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	85,  // 154: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	87,  // 155: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	132, // 156: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	89,  // 157: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	89,  // 158: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	89,  // 159: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	90,  // 160: pyserve.operator.v1.Operator.Deploy:output_type -> pyserve.operator.v1.DeployEvent
-	133, // 161: pyserve.operator.v1.Operator.ListDeploys:output_type -> pyserve.operator.v1.ListDeploysResponse
-	93,  // 162: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	95,  // 163: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	91,  // 164: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
-	97,  // 165: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	80,  // 166: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	134, // 167: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
-	135, // 168: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
-	136, // 169: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
-	137, // 170: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
-	9,   // 171: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 172: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	82,  // 173: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	125, // [125:174] is the sub-list for method output_type
-	76,  // [76:125] is the sub-list for method input_type
-	76,  // [76:76] is the sub-list for extension type_name
-	76,  // [76:76] is the sub-list for extension extendee
-	0,   // [0:76] is the sub-list for field type_name
+	16,  // 14: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
+	14,  // 15: pyserve.operator.v1.ApplyEvent.assertions:type_name -> pyserve.operator.v1.AssertionResults
+	15,  // 16: pyserve.operator.v1.AssertionResults.results:type_name -> pyserve.operator.v1.AssertionResult
+	106, // 17: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
+	19,  // 18: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
+	17,  // 19: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
+	18,  // 20: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
+	21,  // 21: pyserve.operator.v1.Problem.opens:type_name -> pyserve.operator.v1.Opening
+	2,   // 22: pyserve.operator.v1.Change.action:type_name -> pyserve.operator.v1.ChangeAction
+	3,   // 23: pyserve.operator.v1.NodeProgress.phase:type_name -> pyserve.operator.v1.NodePhase
+	4,   // 24: pyserve.operator.v1.ApplyResult.outcome:type_name -> pyserve.operator.v1.ApplyOutcome
+	5,   // 25: pyserve.operator.v1.DiffRequest.part:type_name -> pyserve.operator.v1.FilePart
+	20,  // 26: pyserve.operator.v1.DiffResponse.problems:type_name -> pyserve.operator.v1.Problem
+	22,  // 27: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
+	22,  // 28: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
+	31,  // 29: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
+	105, // 30: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
+	105, // 31: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
+	23,  // 32: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
+	24,  // 33: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
+	107, // 34: pyserve.operator.v1.GetStatusResponse.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	38,  // 35: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
+	108, // 36: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
+	105, // 37: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	109, // 38: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	43,  // 39: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
+	46,  // 40: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
+	105, // 41: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
+	102, // 42: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
+	47,  // 43: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
+	105, // 44: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
+	103, // 45: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
+	54,  // 46: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
+	105, // 47: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
+	57,  // 48: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
+	63,  // 49: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
+	62,  // 50: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
+	63,  // 51: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
+	105, // 52: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
+	6,   // 53: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
+	67,  // 54: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
+	68,  // 55: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
+	71,  // 56: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
+	71,  // 57: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
+	110, // 58: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
+	74,  // 59: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
+	111, // 60: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
+	104, // 61: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
+	104, // 62: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
+	112, // 63: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
+	85,  // 64: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
+	105, // 65: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
+	90,  // 66: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	90,  // 67: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	90,  // 68: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	113, // 69: pyserve.operator.v1.DeployEvent.deploy:type_name -> pyserve.operator.v1.DeploySummary
+	91,  // 70: pyserve.operator.v1.DeployEvent.change:type_name -> pyserve.operator.v1.ChangeMembersResponse
+	90,  // 71: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	104, // 72: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
+	90,  // 73: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	105, // 74: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
+	90,  // 75: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	114, // 76: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
+	110, // 77: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
+	12,  // 78: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
+	25,  // 79: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
+	12,  // 80: pyserve.operator.v1.Operator.Test:input_type -> pyserve.operator.v1.ApplyRequest
+	32,  // 81: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
+	34,  // 82: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
+	36,  // 83: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	36,  // 84: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	115, // 85: pyserve.operator.v1.Operator.ListProblems:input_type -> pyserve.operator.v1.ListProblemsRequest
+	39,  // 86: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
+	41,  // 87: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
+	44,  // 88: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
+	48,  // 89: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
+	50,  // 90: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
+	52,  // 91: pyserve.operator.v1.Operator.GetLocalCa:input_type -> pyserve.operator.v1.GetLocalCaRequest
+	55,  // 92: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	58,  // 93: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	60,  // 94: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	27,  // 95: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	29,  // 96: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	64,  // 97: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	65,  // 98: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	79,  // 99: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	100, // 100: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	69,  // 101: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	72,  // 102: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	116, // 103: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
+	117, // 104: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
+	118, // 105: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
+	75,  // 106: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	77,  // 107: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	86,  // 108: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	88,  // 109: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	119, // 110: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
+	120, // 111: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
+	121, // 112: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
+	122, // 113: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
+	123, // 114: pyserve.operator.v1.Operator.Deploy:input_type -> pyserve.operator.v1.DeployRequest
+	124, // 115: pyserve.operator.v1.Operator.ListDeploys:input_type -> pyserve.operator.v1.ListDeploysRequest
+	94,  // 116: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	96,  // 117: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	125, // 118: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
+	98,  // 119: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	81,  // 120: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	126, // 121: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
+	127, // 122: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
+	128, // 123: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
+	129, // 124: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
+	8,   // 125: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 126: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	83,  // 127: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 128: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	26,  // 129: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	13,  // 130: pyserve.operator.v1.Operator.Test:output_type -> pyserve.operator.v1.ApplyEvent
+	33,  // 131: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	35,  // 132: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	37,  // 133: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	37,  // 134: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	130, // 135: pyserve.operator.v1.Operator.ListProblems:output_type -> pyserve.operator.v1.ListProblemsResponse
+	40,  // 136: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	42,  // 137: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	45,  // 138: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	49,  // 139: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	51,  // 140: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	53,  // 141: pyserve.operator.v1.Operator.GetLocalCa:output_type -> pyserve.operator.v1.GetLocalCaResponse
+	56,  // 142: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	59,  // 143: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	61,  // 144: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	28,  // 145: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	30,  // 146: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 147: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	66,  // 148: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	80,  // 149: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	101, // 150: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	70,  // 151: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	73,  // 152: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	131, // 153: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
+	132, // 154: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
+	133, // 155: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
+	76,  // 156: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	78,  // 157: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	87,  // 158: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	89,  // 159: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	134, // 160: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	91,  // 161: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	91,  // 162: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	91,  // 163: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	92,  // 164: pyserve.operator.v1.Operator.Deploy:output_type -> pyserve.operator.v1.DeployEvent
+	135, // 165: pyserve.operator.v1.Operator.ListDeploys:output_type -> pyserve.operator.v1.ListDeploysResponse
+	95,  // 166: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	97,  // 167: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	93,  // 168: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
+	99,  // 169: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	82,  // 170: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	136, // 171: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
+	137, // 172: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
+	138, // 173: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
+	139, // 174: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
+	9,   // 175: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 176: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	84,  // 177: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	128, // [128:178] is the sub-list for method output_type
+	78,  // [78:128] is the sub-list for method input_type
+	78,  // [78:78] is the sub-list for extension type_name
+	78,  // [78:78] is the sub-list for extension extendee
+	0,   // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_operator_proto_init() }
@@ -7294,6 +7499,8 @@ func file_pyserve_operator_v1_operator_proto_init() {
 		(*ApplyEvent_Rollout)(nil),
 		(*ApplyEvent_Replay)(nil),
 		(*ApplyEvent_WaitingFor)(nil),
+		(*ApplyEvent_Testing)(nil),
+		(*ApplyEvent_Assertions)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -7301,7 +7508,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_operator_proto_rawDesc), len(file_pyserve_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   97,
+			NumMessages:   99,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,6 +23,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Operator_Apply_FullMethodName             = "/pyserve.operator.v1.Operator/Apply"
 	Operator_Diff_FullMethodName              = "/pyserve.operator.v1.Operator/Diff"
+	Operator_Test_FullMethodName              = "/pyserve.operator.v1.Operator/Test"
 	Operator_GetCluster_FullMethodName        = "/pyserve.operator.v1.Operator/GetCluster"
 	Operator_RenameCluster_FullMethodName     = "/pyserve.operator.v1.Operator/RenameCluster"
 	Operator_GetStatus_FullMethodName         = "/pyserve.operator.v1.Operator/GetStatus"
@@ -84,6 +85,9 @@ type OperatorClient interface {
 	Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ApplyRequest, ApplyEvent], error)
 	// Diff compares a config with a stored revision.
 	Diff(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[DiffRequest, DiffResponse], error)
+	// Test runs the assertions of a config, or of the active config if none is sent, and changes nothing. The
+	// outcome is DRY_RUN if all hold. Control nodes before 0.5.0 lack it.
+	Test(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ApplyRequest, ApplyEvent], error)
 	// GetCluster returns the cluster's name.
 	GetCluster(ctx context.Context, in *GetClusterRequest, opts ...grpc.CallOption) (*GetClusterResponse, error)
 	// RenameCluster sets the cluster's name.
@@ -226,6 +230,19 @@ func (c *operatorClient) Diff(ctx context.Context, opts ...grpc.CallOption) (grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_DiffClient = grpc.ClientStreamingClient[DiffRequest, DiffResponse]
 
+func (c *operatorClient) Test(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ApplyRequest, ApplyEvent], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[2], Operator_Test_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ApplyRequest, ApplyEvent]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Operator_TestClient = grpc.BidiStreamingClient[ApplyRequest, ApplyEvent]
+
 func (c *operatorClient) GetCluster(ctx context.Context, in *GetClusterRequest, opts ...grpc.CallOption) (*GetClusterResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetClusterResponse)
@@ -258,7 +275,7 @@ func (c *operatorClient) GetStatus(ctx context.Context, in *GetStatusRequest, op
 
 func (c *operatorClient) WatchStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetStatusResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[2], Operator_WatchStatus_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[3], Operator_WatchStatus_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -287,7 +304,7 @@ func (c *operatorClient) ListProblems(ctx context.Context, in *ListProblemsReque
 
 func (c *operatorClient) GetConfig(ctx context.Context, in *GetConfigRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetConfigResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[3], Operator_GetConfig_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[4], Operator_GetConfig_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -306,7 +323,7 @@ type Operator_GetConfigClient = grpc.ServerStreamingClient[GetConfigResponse]
 
 func (c *operatorClient) ListRoutes(ctx context.Context, in *ListRoutesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListRoutesResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[4], Operator_ListRoutes_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[5], Operator_ListRoutes_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -325,7 +342,7 @@ type Operator_ListRoutesClient = grpc.ServerStreamingClient[ListRoutesResponse]
 
 func (c *operatorClient) ListBackends(ctx context.Context, in *ListBackendsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListBackendsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[5], Operator_ListBackends_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[6], Operator_ListBackends_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -344,7 +361,7 @@ type Operator_ListBackendsClient = grpc.ServerStreamingClient[ListBackendsRespon
 
 func (c *operatorClient) ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListCertificatesResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[6], Operator_ListCertificates_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[7], Operator_ListCertificates_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -403,7 +420,7 @@ func (c *operatorClient) RemoveControl(ctx context.Context, in *RemoveControlReq
 
 func (c *operatorClient) ListRevisions(ctx context.Context, in *ListRevisionsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListRevisionsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[7], Operator_ListRevisions_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[8], Operator_ListRevisions_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -442,7 +459,7 @@ func (c *operatorClient) GetApply(ctx context.Context, in *GetApplyRequest, opts
 
 func (c *operatorClient) Rollback(ctx context.Context, in *RollbackRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ApplyEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[8], Operator_Rollback_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[9], Operator_Rollback_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -541,7 +558,7 @@ func (c *operatorClient) GetRoutePolicies(ctx context.Context, in *GetRoutePolic
 
 func (c *operatorClient) Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[9], Operator_Drain_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[10], Operator_Drain_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -590,7 +607,7 @@ func (c *operatorClient) UndrainBackend(ctx context.Context, in *UndrainBackendR
 
 func (c *operatorClient) ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListServicesResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[10], Operator_ListServices_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[11], Operator_ListServices_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -639,7 +656,7 @@ func (c *operatorClient) ReplaceMembers(ctx context.Context, in *ReplaceMembersR
 
 func (c *operatorClient) Deploy(ctx context.Context, in *DeployRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DeployEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[11], Operator_Deploy_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[12], Operator_Deploy_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -658,7 +675,7 @@ type Operator_DeployClient = grpc.ServerStreamingClient[DeployEvent]
 
 func (c *operatorClient) ListDeploys(ctx context.Context, in *ListDeploysRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListDeploysResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[12], Operator_ListDeploys_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[13], Operator_ListDeploys_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -787,7 +804,7 @@ func (c *operatorClient) ChangeRollout(ctx context.Context, in *ChangeRolloutReq
 
 func (c *operatorClient) WatchEvents(ctx context.Context, in *WatchEventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEventsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[13], Operator_WatchEvents_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[14], Operator_WatchEvents_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -816,6 +833,9 @@ type OperatorServer interface {
 	Apply(grpc.BidiStreamingServer[ApplyRequest, ApplyEvent]) error
 	// Diff compares a config with a stored revision.
 	Diff(grpc.ClientStreamingServer[DiffRequest, DiffResponse]) error
+	// Test runs the assertions of a config, or of the active config if none is sent, and changes nothing. The
+	// outcome is DRY_RUN if all hold. Control nodes before 0.5.0 lack it.
+	Test(grpc.BidiStreamingServer[ApplyRequest, ApplyEvent]) error
 	// GetCluster returns the cluster's name.
 	GetCluster(context.Context, *GetClusterRequest) (*GetClusterResponse, error)
 	// RenameCluster sets the cluster's name.
@@ -937,6 +957,9 @@ func (UnimplementedOperatorServer) Apply(grpc.BidiStreamingServer[ApplyRequest, 
 }
 func (UnimplementedOperatorServer) Diff(grpc.ClientStreamingServer[DiffRequest, DiffResponse]) error {
 	return status.Error(codes.Unimplemented, "method Diff not implemented")
+}
+func (UnimplementedOperatorServer) Test(grpc.BidiStreamingServer[ApplyRequest, ApplyEvent]) error {
+	return status.Error(codes.Unimplemented, "method Test not implemented")
 }
 func (UnimplementedOperatorServer) GetCluster(context.Context, *GetClusterRequest) (*GetClusterResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCluster not implemented")
@@ -1113,6 +1136,13 @@ func _Operator_Diff_Handler(srv interface{}, stream grpc.ServerStream) error {
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_DiffServer = grpc.ClientStreamingServer[DiffRequest, DiffResponse]
+
+func _Operator_Test_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(OperatorServer).Test(&grpc.GenericServerStream[ApplyRequest, ApplyEvent]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Operator_TestServer = grpc.BidiStreamingServer[ApplyRequest, ApplyEvent]
 
 func _Operator_GetCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetClusterRequest)
@@ -2034,6 +2064,12 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Diff",
 			Handler:       _Operator_Diff_Handler,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Test",
+			Handler:       _Operator_Test_Handler,
+			ServerStreams: true,
 			ClientStreams: true,
 		},
 		{

@@ -7,6 +7,7 @@
 package storev1
 
 import (
+	v11 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	v1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
@@ -110,7 +111,8 @@ func (x *Team) GetCreatedAfter() uint64 {
 	return 0
 }
 
-// JoinedConfig replaces the config file of a revision that has teams. It follows a header with the format version.
+// JoinedConfig replaces the config file of a revision that has teams or assertions. It follows a header with the
+// format version.
 type JoinedConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The cluster's config first, then the teams by name.
@@ -216,7 +218,8 @@ type OwnedConfig struct {
 	Team     string `protobuf:"bytes,1,opt,name=team,proto3" json:"team,omitempty"`
 	Document []byte `protobuf:"bytes,2,opt,name=document,proto3" json:"document,omitempty"`
 	// The last revision before this config became active, or zero.
-	Parent        uint64 `protobuf:"varint,3,opt,name=parent,proto3" json:"parent,omitempty"`
+	Parent        uint64           `protobuf:"varint,3,opt,name=parent,proto3" json:"parent,omitempty"`
+	Assertions    []*v11.Assertion `protobuf:"bytes,4,rep,name=assertions,proto3" json:"assertions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -272,11 +275,18 @@ func (x *OwnedConfig) GetParent() uint64 {
 	return 0
 }
 
+func (x *OwnedConfig) GetAssertions() []*v11.Assertion {
+	if x != nil {
+		return x.Assertions
+	}
+	return nil
+}
+
 var File_pyserve_store_v1_teams_proto protoreflect.FileDescriptor
 
 const file_pyserve_store_v1_teams_proto_rawDesc = "" +
 	"\n" +
-	"\x1cpyserve/store/v1/teams.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\"pyserve/resource/v1/resource.proto\"\xbf\x01\n" +
+	"\x1cpyserve/store/v1/teams.proto\x12\x10pyserve.store.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!pyserve/fleet/v1/assertions.proto\x1a\"pyserve/resource/v1/resource.proto\"\xbf\x01\n" +
 	"\x04Team\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x12\x14\n" +
 	"\x05paths\x18\x02 \x03(\tR\x05paths\x12\x1a\n" +
@@ -301,11 +311,14 @@ const file_pyserve_store_v1_teams_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\v2\x19.pyserve.resource.v1.PoolR\x05value:\x028\x01\x1a?\n" +
 	"\x11DefaultFilesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"U\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x92\x01\n" +
 	"\vOwnedConfig\x12\x12\n" +
 	"\x04team\x18\x01 \x01(\tR\x04team\x12\x1a\n" +
 	"\bdocument\x18\x02 \x01(\fR\bdocument\x12\x16\n" +
-	"\x06parent\x18\x03 \x01(\x04R\x06parentB;Z9github.com/pyserve/pyserve/proto/pyserve/store/v1;storev1b\x06proto3"
+	"\x06parent\x18\x03 \x01(\x04R\x06parent\x12;\n" +
+	"\n" +
+	"assertions\x18\x04 \x03(\v2\x1b.pyserve.fleet.v1.AssertionR\n" +
+	"assertionsB;Z9github.com/pyserve/pyserve/proto/pyserve/store/v1;storev1b\x06proto3"
 
 var (
 	file_pyserve_store_v1_teams_proto_rawDescOnce sync.Once
@@ -329,7 +342,8 @@ var file_pyserve_store_v1_teams_proto_goTypes = []any{
 	nil,                           // 5: pyserve.store.v1.JoinedConfig.DefaultFilesEntry
 	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
 	(*v1.Route)(nil),              // 7: pyserve.resource.v1.Route
-	(*v1.Pool)(nil),               // 8: pyserve.resource.v1.Pool
+	(*v11.Assertion)(nil),         // 8: pyserve.fleet.v1.Assertion
+	(*v1.Pool)(nil),               // 9: pyserve.resource.v1.Pool
 }
 var file_pyserve_store_v1_teams_proto_depIdxs = []int32{
 	6, // 0: pyserve.store.v1.Team.created:type_name -> google.protobuf.Timestamp
@@ -338,13 +352,14 @@ var file_pyserve_store_v1_teams_proto_depIdxs = []int32{
 	4, // 3: pyserve.store.v1.JoinedConfig.pools:type_name -> pyserve.store.v1.JoinedConfig.PoolsEntry
 	7, // 4: pyserve.store.v1.JoinedConfig.default_access:type_name -> pyserve.resource.v1.Route
 	5, // 5: pyserve.store.v1.JoinedConfig.default_files:type_name -> pyserve.store.v1.JoinedConfig.DefaultFilesEntry
-	7, // 6: pyserve.store.v1.JoinedConfig.RoutesEntry.value:type_name -> pyserve.resource.v1.Route
-	8, // 7: pyserve.store.v1.JoinedConfig.PoolsEntry.value:type_name -> pyserve.resource.v1.Pool
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	8, // 6: pyserve.store.v1.OwnedConfig.assertions:type_name -> pyserve.fleet.v1.Assertion
+	7, // 7: pyserve.store.v1.JoinedConfig.RoutesEntry.value:type_name -> pyserve.resource.v1.Route
+	9, // 8: pyserve.store.v1.JoinedConfig.PoolsEntry.value:type_name -> pyserve.resource.v1.Pool
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	9, // [9:9] is the sub-list for extension type_name
+	9, // [9:9] is the sub-list for extension extendee
+	0, // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_store_v1_teams_proto_init() }
