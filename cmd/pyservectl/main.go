@@ -115,7 +115,7 @@ Exit codes:
 	f := root.PersistentFlags()
 	f.StringVar(&s.dialer.ContextFile, "context", "", "context `FILE` with the cluster's address and your "+
 		"credentials (default: the content of $PYSERVE_CONTEXT_DATA, then $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, "+
-		"then ./data/control/admin.yaml)")
+		"then ./data/control/admin.yaml, then the packaged service's or the container's admin.yaml)")
 	f.StringSliceVar(&s.dialer.Controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
 	f.StringVarP((*string)(&s.output), "output", "o", "table", "output `FORMAT`: table, wide, json, yaml, name, or markdown for plan")
 	f.DurationVar(&s.dialer.Timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")

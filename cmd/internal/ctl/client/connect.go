@@ -3,6 +3,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -34,6 +36,7 @@ type Dialer struct {
 	ReadOnly    bool          // whether a node may be used instead of a control node
 	Team        string        // if set, every call is confined to this team
 
+	root          string // replaces the file system's root in tests
 	usingNode     bool
 	knownControls []string // control node addresses reported by the server
 	lastFailed    string   // address of the last lost connection
@@ -79,8 +82,44 @@ func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
 			return place, nil
 		}
 	}
+	if found, err := installedContext(cmp.Or(d.root, "/")); found != "" || err != nil {
+		return found, err
+	}
 	return "", fmt.Errorf("no context file found: pass admin.yaml from a control node's --data-dir with --context "+
 		"FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
+}
+
+// Admin contexts of pyserve run and pyserve control, in the packaged services and in the container image.
+var (
+	serviceContexts = []string{"var/lib/pyserve/run/control/admin.yaml", "var/lib/pyserve/control/admin.yaml"}
+	imageContexts   = []string{"data/control/admin.yaml", "data/admin.yaml"}
+)
+
+// installedContext returns the admin context of this machine's service or container, or "" if there is none. It
+// does not choose between several, which may belong to different clusters.
+func installedContext(root string) (string, error) {
+	var found, denied []string
+	for _, name := range slices.Concat(serviceContexts, imageContexts) {
+		path := filepath.Join(root, name)
+		switch _, err := os.Stat(path); {
+		case err == nil:
+			found = append(found, path)
+		case errors.Is(err, fs.ErrPermission) && slices.Contains(serviceContexts, name):
+			denied = append(denied, path)
+		}
+	}
+
+	switch {
+	case len(found) > 1:
+		return "", fmt.Errorf("found the context files %s: choose one with --context FILE or PYSERVE_CONTEXT",
+			strings.Join(found, " and "))
+	case len(found) == 1:
+		return found[0], nil
+	case len(denied) > 0:
+		return "", fmt.Errorf("no permission to read %s: use sudo, or pass another context with --context FILE or "+
+			"PYSERVE_CONTEXT", strings.Join(denied, " or "))
+	}
+	return "", nil
 }
 
 // loadContext loads the context from file. A regular file is reread for each connection, so that long-running

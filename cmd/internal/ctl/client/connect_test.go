@@ -67,7 +67,7 @@ func TestContextFileOrder(t *testing.T) {
 	t.Setenv("HOME", home)
 	t.Setenv("PYSERVE_CONTEXT", "")
 	t.Chdir(here)
-	s := &Dialer{}
+	s := &Dialer{root: t.TempDir()}
 	var warnings strings.Builder
 	if _, err := s.contextFile(&warnings); err == nil || !strings.Contains(err.Error(), "--context FILE") {
 		t.Errorf("the error is %v", err)
@@ -86,6 +86,18 @@ func TestContextFileOrder(t *testing.T) {
 		if err := os.WriteFile(path, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
+	}
+	for _, name := range []string{
+		"var/lib/pyserve/run/control/admin.yaml", "var/lib/pyserve/control/admin.yaml",
+		"data/control/admin.yaml", "data/admin.yaml",
+	} {
+		s.root = t.TempDir()
+		put(filepath.Join(s.root, name))
+		check(filepath.Join(s.root, name))
+	}
+	put(filepath.Join(s.root, serviceContexts[0]))
+	if _, err := s.contextFile(&warnings); err == nil || !strings.Contains(err.Error(), "choose one") {
+		t.Errorf("with two installed contexts, the error is %v", err)
 	}
 	local := filepath.Join("data", "control", "admin.yaml")
 	put(filepath.Join(here, local))

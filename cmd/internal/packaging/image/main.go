@@ -87,7 +87,7 @@ func build(dir, arch, version string, created time.Time) (v1.Image, error) {
 		Created: v1.Time{Time: created}, OS: "linux", Architecture: arch, RootFS: v1.RootFS{Type: "layers"},
 		Config: v1.Config{
 			User: fmt.Sprintf("%d:%[1]d", nonroot), Entrypoint: []string{"/usr/bin/pyserve"}, Labels: labels,
-			Env: []string{"PATH=/usr/bin", "PYSERVE_CONTEXT=/data/admin.yaml"},
+			Env: []string{"PATH=/usr/bin"},
 		},
 	})
 	if err != nil {
