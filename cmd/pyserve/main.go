@@ -65,7 +65,7 @@ func main() {
 		if errors.As(err, new(negativeError)) {
 			code = exitNegative
 		}
-		err = arguments.Hide(err, os.Args[1:])
+		err = arguments.Hide(suggestCtl(err, os.Args[1:]), os.Args[1:])
 		logging.Stderr.Flush(logging.FailureText(err))
 		systemd.NotifyFailure(err)
 		os.Exit(code)

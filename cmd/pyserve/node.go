@@ -98,6 +98,7 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			if o.sources != (sourceOptions{}) {
 				return errors.New("--consul and --kubernetes require --config; in a cluster, pass them to pyserve control")
 			}
+			o.warnJoinAddresses(logger)
 			return runNode(cmd.Context(), o, logger)
 		},
 	}
