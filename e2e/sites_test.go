@@ -85,6 +85,10 @@ func TestSiteMistakes(t *testing.T) {
 	c.ctl("cluster", "rename", "production").must(t, 0, "cluster renamed to production")
 	c.ctl("apply", file).expect(t, 0, "uploaded 3 of 3 files") // the refused commands uploaded nothing
 	c.ctl("explain", "http://a/orders/7").expect(t, 0, "404", "only to page navigations")
+	missing := get(t, newClient(t, nil, false), "http://"+c.node("n1").listen+"/new.css")
+	for _, target := range []string{missing.header.Get("X-Request-ID"), "http://a/logo.svg", "/"} {
+		c.ctl("why", target).expect(t, 0, "files.dir is a snapshot")
+	}
 
 	if err := os.Remove(filepath.Join(c.dir, "dist", "index.html")); err != nil {
 		t.Fatal(err)

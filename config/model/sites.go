@@ -7,6 +7,9 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
+// SnapshotNote explains why a route does not serve the current content of its directory.
+const SnapshotNote = "files.dir is a snapshot taken by the last apply: apply or reload to publish changes, or use files.node_dir"
+
 // SitesOf returns the uploaded sites of a route: files.dir and the Python server's static_dir. An element is
 // empty if the corresponding setting is unset.
 func SitesOf(route *resourcev1.Route) [2]site.ID {

@@ -57,9 +57,8 @@ func (x Explainer) Explain(live *Generation, q *fleetv1.NodeCommand) *fleetv1.No
 		return a
 	}
 	a.Route, a.Part = e.Route.Name(), uint32(e.Part)
-	if r := new(resourcev1.Route); e.Status == http.StatusNotFound &&
-		live.Decode(model.KindRoute, a.Route, r) && r.GetFiles().GetSpa() {
-		a.Reason += "; spa applies only to page navigations, which send 'Accept: text/html'"
+	if r := new(resourcev1.Route); live.Decode(model.KindRoute, a.Route, r) {
+		a.Reason += filesNote(r.GetFiles(), e.Status)
 	}
 	if len(e.Admission) > 1 {
 		a.Policies = append(a.Policies, "order: "+strings.Join(e.Admission, ", "))
@@ -76,6 +75,17 @@ func (x Explainer) Explain(live *Generation, q *fleetv1.NodeCommand) *fleetv1.No
 	}
 	addBackends(a, e.Route)
 	return a
+}
+
+// filesNote explains why a route may not serve the expected file. files may be nil.
+func filesNote(files *resourcev1.Files, status int) (note string) {
+	if files.GetSpa() && status == http.StatusNotFound {
+		note += "; spa applies only to page navigations, which send 'Accept: text/html'"
+	}
+	if files != nil && files.GetNodeDir() == "" {
+		note += "; " + model.SnapshotNote
+	}
+	return note
 }
 
 // addBackends adds the route's backends to the result a.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/site"
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -229,7 +230,12 @@ func (s *Server) serveMissing(c *filter.Context, q *request, target []byte, vali
 			return respond(c, q, v)
 		}
 	}
-	return c.Reject(http.StatusNotFound, "The file was not found.", nil)
+
+	r := c.Reject(http.StatusNotFound, "The file was not found.", nil)
+	if s.settings.GetNodeDir() == "" {
+		r.Setting = model.SnapshotNote
+	}
+	return r
 }
 
 // isNavigation reports whether the request is a browser page navigation. Browsers send Sec-Fetch-Mode only over

@@ -26,6 +26,7 @@ type whyRoute struct {
 	Hosts     []string        `json:"hosts"`
 	Path      string          `json:"path"`
 	Response  string          `json:"answer"`
+	Reason    string          `json:"reason"` // why the proxy responds itself
 	Traffic   *whyTraffic     `json:"traffic"`
 	Problems  []statusProblem `json:"problems"`
 	Notices   []statusProblem `json:"notices"`
@@ -121,6 +122,25 @@ func findRoute(ctx context.Context, c *client.Conn, target string) (*operatorv1.
 	return routes[at], nil
 }
 
+// responseReason returns a node's explanation of a route's response to target or, if target is the route's name, to
+// the route's own path. It returns "" if no node explains a request that selects the route.
+func responseReason(ctx context.Context, c *client.Conn, r *operatorv1.RouteSummary, target string) string {
+	own := r.GetPath()
+	if hosts := r.GetHosts(); len(hosts) > 0 {
+		own = strings.Replace(hosts[0], "*", "any", 1) + own
+	}
+	if target == r.GetName() {
+		target = own
+	}
+	for _, url := range []string{target, own} {
+		m, _ := c.Explain(ctx, &operatorv1.ExplainRequest{Method: "GET", Url: url})
+		if m.GetRoute() == r.GetName() {
+			return m.GetReason()
+		}
+	}
+	return ""
+}
+
 // printRouteExplanation prints the state of the route that target refers to. It may return a [NotFoundError].
 func printRouteExplanation(ctx context.Context, f output.Format, c *client.Conn, target string, out io.Writer) error {
 	r, err := findRoute(ctx, c, target)
@@ -130,6 +150,9 @@ func printRouteExplanation(ctx context.Context, f output.Format, c *client.Conn,
 	w := whyRoute{
 		Route: r.GetName(), Hosts: output.OrEmpty(r.GetHosts()), Path: r.GetPath(), Response: r.GetAnswer(),
 		Problems: []statusProblem{}, Notices: []statusProblem{}, Endpoints: []whyEndpoint{},
+	}
+	if w.Response != "" {
+		w.Reason = responseReason(ctx, c, r, target)
 	}
 	traffic, errTraffic := c.GetTraffic(ctx, &operatorv1.GetTrafficRequest{})
 	w.Traffic = trafficOf(traffic, traffic.GetRoutes()[w.Route], traffic.GetAllRoutes())
@@ -169,6 +192,7 @@ func (w whyRoute) print(out io.Writer) error {
 	line("hosts", strings.Join(w.Hosts, ", "))
 	line("path", w.Path)
 	line("response", w.Response)
+	line("reason", w.Reason)
 	line("traffic", w.Traffic.String())
 	if t := w.Traffic; t != nil && t.P95 != nil {
 		line("latency", fmt.Sprintf("p50 %.1f ms, p95 %.1f ms, p99 %.1f ms", *t.P50, *t.P95, *t.P99))
