@@ -319,7 +319,9 @@ func (r backendDecoder) shortForm(v value, b *backend) bool {
 		}
 		port, _ := strconv.Atoi(cmp.Or(a.Port, "80")) // validated by SplitAddress
 		b.host, b.port = syntax.OptionAt(host, b.at), syntax.OptionAt(uint32(port), b.at)
-		b.ssl = syntax.OptionAt(isURL && scheme == "https", b.at)
+		if isURL {
+			b.ssl = syntax.OptionAt(scheme == "https", b.at)
+		}
 		return true
 	}
 	return false

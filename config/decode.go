@@ -228,6 +228,10 @@ func (r *reader) decode(top value) *model.Resources {
 		Rollout:      d.server.rollout.Value.resource(),
 		Guards:       d.guards(),
 	}
+	if d.server.port.Value == 443 && !d.ssl.IsSet() {
+		r.Warnf(d.server.port.At, "port 443 serves plain HTTP: add ssl: {enabled: true} with acme or cert_file, "+
+			"or ssl: {enabled: false} if that is intended")
+	}
 	certificates := r.addListeners(&d, out)
 	hasRoute := r.addRoutes(top, &d, out) || len(d.server.tcp) > 0
 	tcpDecoder{r}.addRoutes(&d.server, certificates, out)

@@ -54,7 +54,7 @@ func diagnoseUnrelated(document []byte, top value) Problems {
 // rejectForeignConfig reports the error for a tree that satisfies [isForeignConfig].
 func rejectForeignConfig(r *syntax.Reader, top value) {
 	if is := foreignFileType(top); is != "" {
-		r.Errorf(top, "%s: %s", foreignFile(is), writeRoutes)
+		r.Errorf(top, "%s: %s", foreignFile(is), foreignAdvice(is))
 		return
 	}
 	r.Errorf(top, "this is an extension file, not a config: reference it from a config, such as extensions: "+
@@ -67,7 +67,7 @@ func (r *reader) rejectEmpty(top value) {
 	cause, advice := "the config has no routes, so every request would get 404", "add a route"
 	switch is := foreignFileType(top); {
 	case is != "":
-		cause, advice = foreignFile(is), writeRoutes
+		cause, advice = foreignFile(is), foreignAdvice(is)
 	case !slices.ContainsFunc(documentSection.Keys,
 		func(k key[*reader, documentSettings]) bool { return k.Use == syntax.Supported && top.Has(k.Name) }):
 		cause, advice = "not a PyServe config", "add a server section"
@@ -84,19 +84,29 @@ func (r *reader) rejectEmpty(top value) {
 // nativeSection matches a top-level section that is specific to PyServe.
 var nativeSection = regexp.MustCompile(`(?m)^"?(?:server|ssl|extensions)"?\s*:`)
 
+// Descriptions of the files that pyservectl convert reads.
+const (
+	nginxConfig   = "an nginx configuration"
+	haproxyConfig = "a HAProxy configuration"
+	caddyfile     = "a Caddyfile"
+	traefikConfig = "a Traefik configuration"
+	composeFile   = "a Docker Compose file"
+)
+
 // foreignTextPatterns recognizes files that are not YAML or contain several YAML documents. The first match wins.
 var foreignTextPatterns = []struct {
 	has *regexp.Regexp
 	is  string
 }{
 	{regexp.MustCompile(`(?m)^\s*(?:http|server|events|stream|upstream\s+\S+|location\s[^{:]*)\s*\{[^}]*;`),
-		"an nginx configuration"},
+		nginxConfig},
 	{regexp.MustCompile(`(?mi)^\s*<VirtualHost\b|^\s*(?:ProxyPass|ProxyPassReverse)\s+/`), "an Apache configuration"},
-	{regexp.MustCompile(`(?m)^(?:frontend|backend|listen)\s+[^:\s]+\s*$|^(?:global|defaults)\s*$`), "a HAProxy configuration"},
-	{regexp.MustCompile(`(?m)^\s*(?:reverse_proxy|php_fastcgi|handle_path)\s+[^:\s]|^\s*file_server(?:\s+browse)?\s*$`),
-		"a Caddyfile"},
+	{regexp.MustCompile(`(?m)^(?:frontend|backend|listen)\s+[^:\s]+\s*$|^(?:global|defaults)\s*$`), haproxyConfig},
+	{regexp.MustCompile(`(?m)^\s*(?:reverse_proxy|php_fastcgi|handle_path|redir|respond)\s+(?:[^:\s]|:\d)|` +
+		`^\s*file_server(?:\s+browse)?\s*$`),
+		caddyfile},
 	{regexp.MustCompile(`(?m)^\s*\[+\s*(?:http|tcp|udp|entryPoints|providers|certificatesResolvers)\b`),
-		"a Traefik configuration"},
+		traefikConfig},
 	{regexp.MustCompile(`(?m)^apiVersion:[^\n]*\n(?:[^\n]*\n)*?kind:`), "a Kubernetes manifest"},
 }
 
@@ -108,14 +118,14 @@ var foreignTopKeys = []struct {
 	is    string
 }{
 	{"apiVersion", nil, "a Kubernetes manifest"},
-	{"http", []string{"routers", "services", "middlewares", "serversTransports"}, "a Traefik configuration"},
-	{"tcp", []string{"routers", "services"}, "a Traefik configuration"},
-	{"entryPoints", nil, "a Traefik configuration"},
-	{"providers", []string{"docker", "file", "kubernetesIngress", "kubernetesCRD", "swarm"}, "a Traefik configuration"},
+	{"http", []string{"routers", "services", "middlewares", "serversTransports"}, traefikConfig},
+	{"tcp", []string{"routers", "services"}, traefikConfig},
+	{"entryPoints", nil, traefikConfig},
+	{"providers", []string{"docker", "file", "kubernetesIngress", "kubernetesCRD", "swarm"}, traefikConfig},
 	{"apps", []string{"http", "tls"}, "a Caddy configuration"},
 	{"static_resources", nil, "an Envoy configuration"},
 	{"_format_version", nil, "a Kong configuration"},
-	{"services", nil, "a Docker Compose file"},
+	{"services", nil, composeFile},
 }
 
 // foreignFileType describes the file type if top looks like another program's config. Otherwise it returns "".
@@ -141,7 +151,16 @@ func foreignFileType(top value) string {
 	return ""
 }
 
-const writeRoutes = "add its routes under server.reverse_proxy"
+// foreignAdvice returns what to do with another program's file. The argument describes the file type.
+func foreignAdvice(is string) string {
+	switch is {
+	case nginxConfig, haproxyConfig, caddyfile, traefikConfig:
+		return "translate it with pyservectl convert FILE > config.yaml"
+	case composeFile:
+		return "add its routes under server.reverse_proxy, or translate its Traefik labels with pyservectl convert"
+	}
+	return "add its routes under server.reverse_proxy"
+}
 
 // foreignFile returns the error message for another program's file. The argument describes the file type.
 func foreignFile(is string) string { return "not a PyServe config: looks like " + is }
@@ -154,7 +173,7 @@ func foreignText(document []byte) Problems {
 	}
 	for _, other := range foreignTextPatterns {
 		if other.has.Match(text) {
-			return Problems{{Line: 1, Message: foreignFile(other.is) + ": " + writeRoutes}}
+			return Problems{{Line: 1, Message: foreignFile(other.is) + ": " + foreignAdvice(other.is)}}
 		}
 	}
 	return nil

@@ -27,7 +27,14 @@ func TestFilesOfOtherPrograms(t *testing.T) {
 		"apiVersion: v1\nkind: Service\n---\napiVersion: networking.k8s.io/v1\nkind: Ingress\n": "a Kubernetes manifest",
 		"static_resources: {listeners: []}\n":                                                   "an Envoy configuration",
 	} {
-		wantProblems(t, document, nil, "1: not a PyServe config: looks like "+is+": add its routes under server.reverse_proxy")
+		wantProblems(t, document, nil, "1: not a PyServe config: looks like "+is+": "+foreignAdvice(is))
+	}
+	for _, document := range []string{
+		"example.com {\n\treverse_proxy :3000\n}\n", "localhost\nrespond \"hi\"\n", "server {\n  listen 80;\n}\n",
+	} {
+		if _, problems := Parse([]byte(document), nil); !strings.Contains(joined(problems), "pyservectl convert") {
+			t.Errorf("%q: got %q, want a hint at pyservectl convert", document, joined(problems))
+		}
 	}
 	wantProblems(t, "type: routing\nconfig: {regex_locations: {}}\n", nil,
 		"1: this is an extension file, not a config: reference it from a config, such as extensions: "+
@@ -373,5 +380,44 @@ func TestUnknownGroupsInLocations(t *testing.T) {
 		proxy + "headers: [{literal: 'X-V: {versoin} $uri'}]": "",
 	} {
 		wantWarning(t, routing(`"~^/v(?P<version>[0-9]+)/": {`+location+"}"), want)
+	}
+}
+
+func TestKeysOfOtherProxiesAtEachLevel(t *testing.T) {
+	const route = "reverse_proxy: [{port: 3000}]"
+	for document, want := range map[string]string{
+		routeEntry("gzip: on"):                       "use compression: true",
+		routeEntry("compression: {gzip: true}"):      "use algorithms",
+		"server: {gzip: on, " + route + "}":          "use defaults: {compression: true}",
+		"gzip: on\nserver: {" + route + "}":          "use server: {defaults: {compression: true}}",
+		routeEntry("access_log: off"):                "--access-log",
+		"server: {access_log: a.log, " + route + "}": "--access-log",
+		"accessLog: {}\nserver: {" + route + "}":     "--access-log",
+	} {
+		if _, problems := Parse([]byte(document), nil); !strings.Contains(joined(problems), want) {
+			t.Errorf("%q: got %q, want %q", document, joined(problems), want)
+		}
+	}
+}
+
+func TestPort443WithoutTLS(t *testing.T) {
+	const route = "reverse_proxy: [{port: 3000}]"
+	for document, warns := range map[string]bool{
+		routeEntry("port: 443"):                                                     true,
+		routeEntry("backends: [a:443]"):                                             true,
+		routeEntry("port: 443\nssl: false"):                                         false,
+		routeEntry(`backends: ["https://a", "http://b:443"]`):                       false,
+		"server: {port: 443, " + route + "}":                                        true,
+		"server: {port: 443, " + route + "}\nssl: {enabled: false}":                 false,
+		"server: {listeners: [{name: a, port: 443, default: true}], " + route + "}": true,
+		"server: {tcp: [{name: a, listen: 443, backends: [a:443]}]}":                false,
+	} {
+		resources, problems := Parse([]byte(document), nil)
+		if resources == nil {
+			t.Errorf("%q is refused: %s", document, joined(problems))
+		}
+		if got := strings.Contains(joined(problems), "port 443"); got != warns {
+			t.Errorf("%q: got %q, want a warning: %v", document, joined(problems), warns)
+		}
 	}
 }

@@ -177,6 +177,9 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 				r.Errorf(l.ssl.At, "TLS requires a certificate: set cert_file and key_file in the ssl section")
 			}
 		}
+		if l.port.Value == 443 && !l.ssl.IsSet() {
+			r.Warnf(l.port.At, "port 443 serves plain HTTP: set ssl: true, or ssl: false if that is intended")
+		}
 		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.Value, "set ssl: true")
 		if l.proxyProtocol.Value && len(s.trustedProxies.Value) == 0 {
 			r.Errorf(l.proxyProtocol.At, "requires trusted_proxies: list the addresses of the proxies that send the header")

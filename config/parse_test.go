@@ -254,7 +254,7 @@ func TestConfigWithoutRoutes(t *testing.T) {
 		"server:\n": empty, "server: {}\n": empty, "server:\n  reverse_proxy:\n": empty,
 		"server:\n  reverse_proxy: []\n": empty, "server: {}\nssl:\n": empty,
 		"{}": foreign, "version: 2\n": foreign,
-		traefik: "not a PyServe config: looks like a Traefik configuration: add its routes under server.reverse_proxy",
+		traefik: "not a PyServe config: looks like a Traefik configuration: " + foreignAdvice(traefikConfig),
 		"server: {port: 8000}\nhttp: {static_dir: ./static}\n": files, "server: {static_dir: ./static}\n": files,
 		"server: {redirect_instructions: [{/home: /index.html}]}\nhttp: {static_dir: ./static}\n": files,
 		routing(`"__default__": {spa_fallback: true, root: ./dist}`):                              files,

@@ -275,6 +275,9 @@ func (r *reader) entry(v value) (*entry, bool) {
 			}
 		} else if b.ssl.Value && !b.port.IsSet() && b.source == nil {
 			r.Warnf(b.ssl.At, "the port defaults to 80 even with TLS: set port: 443, or port: 80 if that is intended")
+		} else if b.port.Value == 443 && !b.ssl.IsSet() && b.source == nil {
+			r.Warnf(b.port.At, "requests to port 443 are sent without TLS: use ssl: true or https://, "+
+				"or ssl: false if that is intended")
 		}
 	}
 	return e, r.ErrorCount() == before

@@ -277,7 +277,7 @@ func TestDuplicateBackends(t *testing.T) {
 	if got := outline(mustParse(t, document, nil)); got != "/a -> a:80 weight 2" {
 		t.Errorf("got %s", got)
 	}
-	wantProblems(t, routeEntry("backends:\n- {host: a, port: 443, ssl: true}\n- {host: a, port: 443}"), nil,
+	wantProblems(t, routeEntry("backends:\n- {host: a, port: 443, ssl: true}\n- {host: a, port: 443, ssl: false}"), nil,
 		"5: server.reverse_proxy[0].backends[1]: a:443 is already listed on line 4 of this route, with a different ssl setting: keep only one")
 	wantProblems(t, routeEntry("backends:\n- {host: a, weight: 600}\n- {host: a, weight: 600}"), nil,
 		"5: server.reverse_proxy[0].backends[1]: "+

@@ -34,6 +34,10 @@ var foreignKeys = []struct{ write, names string }{
 	{"rate_limit", "limitreq throttle ratelimiting"},
 	{"rate_limit: {requests: 100, per: 1s, burst: 50}", "requests burst"},
 	{"retries", "retry maxretries tries proxynextupstream attempts"},
+	{"compression: true", compressionKeys},
+	{"defaults: {compression: true}", compressionKeys + " compression"},
+	{"server: {defaults: {compression: true}}", compressionKeys + " compression"},
+	{"algorithms: [zstd, br, gzip]", "gzip br brotli zstd encodings"},
 	{"rewrite_redirects", "proxyredirect"},
 	{"redirect or respond", "return"},
 	{"cert_file", "cert crt certificate sslcertificate fullchain certpath certificatefile"},
@@ -49,10 +53,21 @@ var foreignKeys = []struct{ write, names string }{
 	{"ssl", "tls https certificates"},
 }
 
+const compressionKeys = "gzip gziptypes brotli zstd encode compress"
+
+// foreignFlags maps other proxies' config keys to the flags that replace them.
+var foreignFlags = map[string]string{
+	"accesslog": "--access-log", "accesslogs": "--access-log", "log": "--access-log",
+	"logformat": "--access-log-format", "errorlog": "--log-level", "loglevel": "--log-level",
+}
+
 // foreignKey returns the PyServe setting to use instead of name, a config key of another proxy, or "" if there
 // is no equivalent. keys lists the valid keys of the current section.
 func foreignKey(name string, keys []string) string {
 	name = visible.Fold(name)
+	if flag := foreignFlags[name]; flag != "" {
+		return "the flag " + flag + " of pyserve run or pyserve node"
+	}
 	for _, other := range foreignKeys {
 		written, _, _ := strings.Cut(strings.Replace(other.write, ":", " ", 1), " ")
 		for _, key := range keys {
