@@ -58,7 +58,7 @@ func TestInvalidAssertions(t *testing.T) {
 		"[{" + url + ", headers: {A: b, a: c}}]":         "duplicate key",
 		"[{" + url + ", headers: {A: \"b\\r\\nC: d\"}}]": "headers.A",
 		"[{" + url + ", headers: {Content-Length: 5}}]":  "cannot be set here",
-		"[{" + url + ", headers: {A: {file: missing}}}]": "missing",
+		"[{" + url + ", headers: {A: {file: missing}}}]": "cannot be read",
 		"[{url: 'ws://shop.test/app', contains: a}]":     "has no body",
 
 		"[" + strings.Repeat("'http://shop.test/app',", maxAssertions+1) + "]": "too many assertions (limit 200)",

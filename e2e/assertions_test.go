@@ -46,6 +46,14 @@ func (r result) lacks(t *testing.T, text string) {
 	}
 }
 
+func wantShop(t *testing.T, address string) {
+	t.Helper()
+	got := get(t, newClient(t, nil, false), "http://"+address+"/", "Host", "shop.test").received(t)
+	if got.Backend != "the-shop" {
+		t.Errorf("got a response from %s, want one from the-shop", got.Backend)
+	}
+}
+
 func TestAssertionsRefuseAChange(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
@@ -92,7 +100,7 @@ func TestAssertionsRefuseAChange(t *testing.T) {
 	c.ctl("rollout", "abort").must(t, 0)
 
 	before := len(blog.asserted())
-	c.ctl("rollback", "--to", "1").must(t, 0)
+	c.ctl("rollback", "1").must(t, 0)
 	c.start(c.addNode("n3"))
 	c.connected("n3")
 	c.converged()
@@ -133,8 +141,9 @@ func TestAssertionsOfTeams(t *testing.T) {
 	const key = "the-key-of-the-administrator"
 	c.write("keys", "ann:"+key+"\n")
 	c.write("admin.key", key+"\n")
-	routes := fmt.Sprintf("name: admin, path: /admin, backends: ['%s'], auth: {api_key: {keys_file: keys}}, "+
-		"rate_limit: {requests: 8, per: 1h}", admin.address())
+	routes := fmt.Sprintf("name: admin, path: /admin, backends: ['%s'], auth: {api_key: {keys_file: keys}}",
+		admin.address())
+	routes += "\n" + strings.Replace(routes, "name: admin, path: /admin", "hosts: [shop.test], path: /ops", 1)
 	secret := "headers: {X-API-Key: {file: admin.key}}"
 	c.mustApply(asserting(routes, "{url: 'http://other.test/admin', "+secret+"}"))
 
@@ -149,6 +158,8 @@ func TestAssertionsOfTeams(t *testing.T) {
 	redirect := "\nhosts: [shop.test], path: /go, redirect: 'http://other.test/admin'"
 	for _, test := range []struct{ options, assertion, want string }{
 		{"", "{url: 'http://other.test/admin', status: 401}", "none of the routes of team shop"},
+		{"", "{url: 'http://shop.test/ops', status: 401}", "none of the routes of team shop"},
+		{"\nhosts: [shop.test], path: /go, redirect: /ops", "http://shop.test/go", "none of the routes of team shop"},
 		{"", "http://shop.test/admin", "got 401"}, // the team's route inherits the cluster's auth
 		{redirect, "http://shop.test/go", "not followed"},
 		{"", "{url: 'http://shop.test/', client: 10.0.0.1}", "reserved for the cluster's config"},
@@ -164,7 +175,9 @@ func TestAssertionsOfTeams(t *testing.T) {
 	}
 
 	// Each failure makes three guesses.
-	guess := file("", "{url: 'http://shop.test/admin', headers: {X-API-Key: guess}}")
+	const limit = ", rate_limit: {requests: 7, per: 1h}"
+	shop("apply", file(limit, "http://shop.test/")).must(t, 0)
+	guess := file(limit, "{url: 'http://shop.test/admin', headers: {X-API-Key: guess}}")
 	shop("test", guess).expect(t, 1, "got 401")
 	shop("test", guess).expect(t, 1)
 	shop("test", guess).expect(t, 1, "got 429")
@@ -191,15 +204,15 @@ func TestAssertionsNeedTheRoleEditor(t *testing.T) {
 
 	as("viewer", "test").expect(t, 2, "needs the role editor")
 	as("planner", "test", file).expect(t, 2, "needs the role editor")
-	as("planner", "plan", file).expect(t, 0, "assertions were not run")
-	c.ctl("plan", "--untrusted", file).expect(t, 0, "assertions were not run")
+	as("planner", "plan", file).expect(t, 1, "assertions were not run")
+	c.ctl("plan", "--untrusted", file).expect(t, 1, "assertions were not run")
 	c.ctl("diff", file).expect(t, 1, "+ assertion")
 	if got := len(b.asserted()); got > 0 {
 		t.Fatalf("got %d requests, want none", got)
 	}
 
 	as("editor", "test", file).expect(t, 0, "1 assertion passed")
-	as("editor", "plan", file).expect(t, 0, "1 assertion passed")
+	as("editor", "plan", file).expect(t, 1, "1 assertion passed")
 	audit := c.ctl("audit").expect(t, 0, "editortest", "editorplan").stdout
 	if got := strings.Count(audit, "1 assertion of a staged config"); got != 2 {
 		t.Errorf("got %d audit entries for assertions, want 2:\n%s", got, audit)
@@ -217,9 +230,9 @@ func TestAssertionsOfANewServiceAndSite(t *testing.T) {
 	routes := b.route("shop") + "\nhosts: [api.test], backends: [{service: api}]\nhosts: [www.test], files: {dir: dist}"
 	assertions := []string{"{url: 'http://api.test/', contains: member}", "{url: 'http://www.test/', contains: app-1}"}
 	file := c.write("next.yaml", asserting(routes, assertions...))
-	for _, command := range []string{"test", "plan", "apply"} {
-		c.ctl(command, file).expect(t, 0, "2 assertions passed")
-	}
+	c.ctl("test", file).expect(t, 0, "2 assertions passed")
+	c.ctl("plan", file).expect(t, 1, "2 assertions passed")
+	c.ctl("apply", file).expect(t, 0, "2 assertions passed")
 
 	buildSite(t, c.dir, 2)
 	c.ctl("apply", file).expect(t, 1, "next.yaml:4", "app-1")
@@ -304,7 +317,7 @@ func TestAssertionsWithoutACapableNode(t *testing.T) {
 	c = newCluster(t)
 	c.addControlOf("older", c.control, old.pyserve)
 	c.controlsShow("control", "older")
-	c.apply(failing("/1")).expect(t, 1, "server.assertions", "upgrade the control nodes first")
+	c.apply(failing("/1")).expect(t, 1, "`assertions` requires version 0.5.0 on every control node")
 }
 
 func TestLeaderChangeDuringAssertions(t *testing.T) {
@@ -329,10 +342,7 @@ func TestLeaderChangeDuringAssertions(t *testing.T) {
 	}
 	c.leads(controls...)
 	c.connected("n1")
-	if got := get(t, newClient(t, nil, false), "http://"+c.node("n1").listen+"/", "Host", "shop.test"); got.
-		received(t).Backend != "the-shop" {
-		t.Error("the untested config is serving")
-	}
+	wantShop(t, c.node("n1").listen)
 	eventually(t, "the new leader runs the stored assertions", func() string {
 		return c.ctl("test").problem(0, []string{"1 assertion passed"})
 	})
@@ -351,9 +361,7 @@ func TestReloadsRunAssertions(t *testing.T) {
 	a.write(t, bad)
 	a.signal(t, syscall.SIGHUP)
 	a.logs(t, "config.yaml:3: server.assertions[0]")
-	if got := get(t, newClient(t, nil, false), "http://"+a.listen+"/", "Host", "shop.test").received(t); got.Backend != "the-shop" {
-		t.Errorf("after the refusal: got a response from %s", got.Backend)
-	}
+	wantShop(t, a.listen)
 
 	m := newRunDir(t)
 	const quick = "  rollout: {watch: 0s}\n  timeouts: {shutdown_delay: 0s}\n"

@@ -10,7 +10,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/upload"
-	"github.com/pyserve/pyserve/config/source"
 )
 
 func newTestCommand(s *settings) *cobra.Command {
@@ -25,12 +24,15 @@ backend. A failed assertion is repeated twice.
 The exit code is 1 if any assertion fails.`,
 		Example: `  pyservectl test
   pyservectl test config.yaml -o json`,
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			d := &document{name: "active config", source: &source.Config{}}
-			if len(args) > 0 || cmd.Flags().Changed("filename") {
-				if d, err = s.loadChecked(cmd, &file, args); err != nil {
-					return err
-				}
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 && !cmd.Flags().Changed("filename") {
+				unwrapped := func(stream report.ApplyStream) report.ApplyStream { return stream }
+				return s.test(cmd, &document{name: "active config"}, unwrapped)
+			}
+
+			d, err := s.loadChecked(cmd, &file, args)
+			if err != nil {
+				return err
 			}
 			return s.withSites(cmd, d, func(wrap streamWrapper) error { return s.test(cmd, d, wrap) })
 		},

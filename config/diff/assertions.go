@@ -31,12 +31,12 @@ func assertionDetails(a, b *assertions) []string {
 	case slices.EqualFunc(a.all, b.all, model.EqualAssertions):
 		return nil
 	case a.describe() == b.describe():
-		return []string{"the value of a request header changed"}
+		return []string{"the value of a secret header changed"}
 	}
 	return []string{a.describe() + " → " + b.describe()}
 }
 
-// describe omits the values of request headers, which may be secrets.
+// describe omits the values of secret headers.
 func (s *assertions) describe() string {
 	var lines []string
 	for _, a := range s.all {
@@ -49,6 +49,9 @@ func (s *assertions) describe() string {
 		}
 		for _, h := range a.GetHeaders() {
 			line += ", sending " + h.GetName()
+			if !h.GetSecret() {
+				line += " " + visible.Quote(h.GetValue())
+			}
 		}
 		if a.GetClient() != "" {
 			line += ", from " + a.GetClient()

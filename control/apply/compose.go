@@ -105,10 +105,6 @@ func locate(problems []teams.Problem, own *teams.Config, files config.Files) (ou
 // compose builds the next revision by replacing one owner's config with own. If the config is rejected, it
 // returns a non-nil ApplyResult with the reason. The caller must hold the rollout lock.
 func (op *operation) compose(own *teams.Config, files config.Files) (nextRevision, *operatorv1.ApplyResult, error) {
-	if err := op.store.CheckAssertions(); err != nil && len(own.Resources.Assertions) > 0 {
-		return nextRevision{}, op.refused("server.assertions: " + err.Error()), nil
-	}
-
 	state, joined, problems, err := op.revisions.join(own, files)
 	op.emitProblems(problems...)
 	switch {

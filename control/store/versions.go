@@ -34,9 +34,6 @@ const endpointsVersion = 9
 // drop them, and would not withdraw an interrupted deploy.
 const deploysVersion = 10
 
-// assertionsVersion is the first command version whose leader runs assertions. An older one would drop them.
-const assertionsVersion = 11
-
 // SessionPrefix is the key prefix of the session key, which older control nodes would not send to their nodes.
 const (
 	SessionPrefix  = "session/"
@@ -144,9 +141,6 @@ func (r *Replica) checkVersion(version uint32) error {
 
 // CheckDeploys returns [ErrTooOld] if any control node lacks support for deploys.
 func (s *Store) CheckDeploys() error { return s.Replica.checkVersion(deploysVersion) }
-
-// CheckAssertions returns [ErrTooOld] if any control node lacks support for assertions.
-func (s *Store) CheckAssertions() error { return s.Replica.checkVersion(assertionsVersion) }
 
 // ReportedVersion returns a control node's highest supported command version, given the value that the control
 // node reported. If reported is zero, meaning no version was reported, it returns releasedVersion.
