@@ -72,8 +72,9 @@ func (op *operation) chooseStrategy(ctx context.Context, p *proposal) error {
 			settings.MaxWait = durationpb.New(safeMaxWait)
 		}
 	}
-	// Waves could only react by removing the new restriction.
-	if strategy == model.RolloutAll || op.options.GetDryRun() ||
+	// Waves have nothing to compare if only the assertions change. To a new restriction, they could only
+	// react by removing it.
+	if strategy == model.RolloutAll || op.options.GetDryRun() || p.bundle.Digest() == active.Bundle.Digest() ||
 		p.change != nil && len(p.change.Reopens()) > 0 {
 		return nil
 	}
