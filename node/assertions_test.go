@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/config"
@@ -136,8 +137,9 @@ func TestAssertionsOnAStagedGeneration(t *testing.T) {
 	}
 	document := fmt.Sprintf(`ssl: {enabled: true, cert_file: cert.pem, key_file: key.pem}
 server:
-  port: 443
+  port: 8443
   http_port: 80
+  https_port: 443
   reverse_proxy:
     - {name: shop, hosts: [shop.test, www.test, new.test], backends: ['%[1]s'], compression: true}
     - {hosts: [shop.test], path: /admin, backends: ['%[1]s'], auth: {api_key: {keys_file: keys}}}
@@ -176,17 +178,16 @@ func TestAssertionsDoNotDisturbTheSite(t *testing.T) {
   reverse_proxy:
     - {path: /cached, backends: ['%[1]s'], cache: {default_ttl: 1h}}
     - {path: /limited, backends: ['%[1]s'], rate_limit: {requests: 1, per: 1h, key: route}}
-    - {path: /mirrored, backends: ['%[1]s'], mirror: {backends: ['%[2]s']}}
+    - {path: /mirrored, backends: ['%[1]s'], mirror: {host: 127.0.0.1, port: %[2]s}}
     - path: /
       backends: ['%[1]s']
-      outlier_detection: {consecutive_errors: 2, max_ejection_percent: 100}
-      circuit_breaker: true
+      outlier_detection: {consecutive_failures: 2, max_ejection_percent: 100}
   assertions:
     - {url: 'http://shop.test/cached', contains: PyServe-Assertion}
     - http://shop.test/limited
     - http://shop.test/mirrored
     - {url: 'http://shop.test/fail', status: 500}
-`, app.address, mirror.address))
+`, app.address, strings.TrimPrefix(mirror.address, "127.0.0.1:")))
 	n.Apply(g)
 	runAll := func() {
 		for range 30 {
@@ -198,8 +199,9 @@ func TestAssertionsDoNotDisturbTheSite(t *testing.T) {
 		}
 	}
 
+	before := n.Sample(10).GetAll()
 	runAll()
-	if got := n.Sample(10); got.GetTotal().GetRequests() > 0 || len(got.GetRoutes()) > 0 {
+	if got := n.Sample(10); !proto.Equal(got.GetAll(), before) || len(got.GetRoutes()) > 0 {
 		t.Errorf("got the counters %v, want none", got)
 	}
 	for _, path := range []string{"/cached", "/limited", "/"} {
