@@ -34,7 +34,7 @@ func TestPackagedDebServes(t *testing.T) {
 	if out, err := exec.Command(testenv.Tool(t, "dpkg-deb"), "--extract", deb, root).CombinedOutput(); err != nil {
 		t.Fatalf("dpkg-deb: %v\n%s", err, out)
 	}
-	if sums := read(t, packagedOutput(t, "package/SHA256SUMS")); strings.Contains(sums, "~") {
+	if sums := read(t, filepath.Join(filepath.Dir(deb), "SHA256SUMS")); strings.Contains(sums, "~") {
 		t.Errorf("GitHub would rename a file with ~ in its name:\n%s", sums)
 	}
 	installed := binaries{filepath.Join(root, "usr/bin/pyserve"), filepath.Join(root, "usr/bin/pyservectl")}
