@@ -87,9 +87,9 @@ groups:
             pyserve_certificate_expiry_timestamp_seconds{source="file"} - time() < 14 * 86400 unless pyserve_certificate_lifetime_seconds
           )
           or
-          min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source="acme"}) - time() < 10 * 86400
-            and min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source="acme"})
-              == min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source="acme"} offset 5d)
+          min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source!="file"}) - time() < 10 * 86400
+            and min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source!="file"})
+              == min by (cluster, name) (pyserve_certificate_expiry_timestamp_seconds{source!="file"} offset 5d)
         for: 5m
         labels: {severity: warning}
         annotations:

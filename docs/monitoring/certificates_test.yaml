@@ -9,6 +9,7 @@ tests:
     input_series:
       - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="file.example", source="file"}', values: "1036800x3700"}
       - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="acme.example", source="acme"}', values: "1036800x3700"}
+      - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="nas.lan", source="local"}', values: "1036800x3700"}
       - {series: 'pyserve_certificate_expiry_timestamp_seconds{instance="n1", name="short.example", source="acme"}', values: "518400x2880 864000x820"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
@@ -20,6 +21,7 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="PyServeCertificateExpires", alertstate="firing", name="file.example", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="PyServeCertificateExpires", alertstate="firing", name="acme.example", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="PyServeCertificateExpires", alertstate="firing", name="nas.lan", severity="warning"}', value: 1}
 
   - name: files with the remaining and total days in their names
     interval: 2m
