@@ -13,15 +13,16 @@ import (
 func newCertificateCommand(s *settings) *cobra.Command {
 	const example = `  pyservectl certificate renew shop.example.com
   pyservectl certificate renew '*.example.com'`
-	return group("certificate", "Manage ACME certificates", example, &cobra.Command{
+	return group("certificate", "Manage automatic certificates", example, &cobra.Command{
 		Use: "renew NAME", ValidArgsFunction: s.completeOne(certificateNames),
-		Short: "Order a new ACME certificate now",
-		Long: `Order a new ACME certificate now, even if renewal is not due or a failed order is in backoff.
+		Short: "Order a new certificate now",
+		Long: `Order a new certificate from ACME or the local CA now, even if renewal is not due or a failed order
+is in backoff.
 
 The command returns without waiting for the CA; "pyservectl get certificates NAME" shows the result. Nodes serve the
 current certificate until the new one is issued. The order counts toward the CA's rate limits.
 
-Exit code 1 means that ssl.acme does not manage NAME.`,
+Exit code 1 means that neither ssl.acme nor ssl.local_ca manages NAME.`,
 		Example: example,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
