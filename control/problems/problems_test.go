@@ -382,6 +382,18 @@ func TestSharedFindingsNameNoTeam(t *testing.T) {
 	}
 }
 
+func TestCoveredCertificateIsANotice(t *testing.T) {
+	s := newSimulation(t)
+	row := &operatorv1.CertificateSummary{Names: []string{"a.example"}, State: "failed", Covered: true}
+	s.Certificates = []*operatorv1.CertificateSummary{row}
+	s.run(1)
+	s.want("notice certificate a.example")
+
+	row.Covered = false
+	s.run(1)
+	s.want("certificate a.example")
+}
+
 func TestMissingSiteFiles(t *testing.T) {
 	s := newSimulation(t)
 	missing := []*sitev1.MissingSite{{Site: "a", Error: "disk full"}}
