@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -99,6 +100,9 @@ func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 	if err := checkSize(path); err != nil {
 		return nil, err
 	}
+	if err := checkPages(path); err != nil {
+		return nil, err
+	}
 	defer recoverCorruption(path, &err)()
 	log, err = raftboltdb.New(raftboltdb.Options{
 		Path: path,
@@ -111,13 +115,58 @@ func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 		},
 		MsgpackUseNewTimeFormat: true,
 	})
-	switch {
-	case errors.Is(err, bolterrors.ErrTimeout):
-		return nil, fmt.Errorf("log %s is in use by another process", path)
-	case err != nil:
-		return nil, fmt.Errorf("open log %s: %w", path, err)
+	if err != nil {
+		return nil, openError(path, err)
 	}
 	return log, nil
+}
+
+func openError(path string, err error) error {
+	if errors.Is(err, bolterrors.ErrTimeout) {
+		return fmt.Errorf("log %s is in use by another process", path)
+	}
+	return fmt.Errorf("open log %s: %w", path, err)
+}
+
+// checkPages visits every page that is in use. When bolt opens a file for writing, it does so in a separate
+// goroutine, whose panic on a corrupt page would crash the process.
+func checkPages(path string) (err error) {
+	defer recoverCorruption(path, &err)()
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: boltTimeout})
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return openError(path, err)
+	}
+	defer db.Close()
+
+	if err := db.View(func(tx *bbolt.Tx) error { return checkBucket(tx.Cursor().Bucket()) }); err != nil {
+		return fmt.Errorf("log %s is corrupt: %w", path, err)
+	}
+	return nil
+}
+
+// checkBucket verifies that the keys of b and its nested buckets are sorted, and that a search finds them.
+func checkBucket(b *bbolt.Bucket) error {
+	var previous []byte
+	cursor, search := b.Cursor(), b.Cursor()
+	for key, value := cursor.First(); key != nil; key, value = cursor.Next() {
+		if found, _ := search.Seek(key); bytes.Compare(previous, key) >= 0 || !bytes.Equal(found, key) {
+			return errors.New("keys out of order")
+		}
+		previous = key
+
+		if value != nil {
+			continue
+		}
+		if nested := b.Bucket(key); nested != nil {
+			if err := checkBucket(nested); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // checkSize detects a truncated file, such as an incomplete copy. bolt would read past its end in a separate

@@ -309,6 +309,40 @@ func TestCorruptFilesAreAnErrorAndNotAPanic(t *testing.T) {
 	}
 }
 
+func TestZeroedPageIsNotAPanic(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := openIn(t, dir)
+	for i := range 20 {
+		mustCommit(t, s, map[string]string{"a": fmt.Sprint(i)}, strings.Repeat("x", 500))
+	}
+	closeStore(t, s)
+	path := filepath.Join(dir, logFile)
+	intact, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	detected, page := 0, os.Getpagesize()
+	for at := 0; at < len(intact); at += page {
+		for _, kept := range []int{0, 16, 32, 512} { // a page header, and each element, has 16 bytes
+			content := bytes.Clone(intact)
+			clear(content[at+kept : at+page])
+			if err := os.WriteFile(path, content, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if log, err := openBolt(path); err == nil {
+				log.Close()
+			} else if detected++; !strings.Contains(err.Error(), "is corrupt") {
+				t.Errorf("offset %d: %v", at+kept, err)
+			}
+		}
+	}
+	if detected == 0 {
+		t.Error("no corrupt page was detected")
+	}
+}
+
 func appendEntry(dir string, data []byte) error {
 	log, err := openBolt(filepath.Join(dir, logFile))
 	if err != nil {
