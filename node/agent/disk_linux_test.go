@@ -90,6 +90,20 @@ func TestNodeStartsOnAFullDisk(t *testing.T) {
 	}
 }
 
+func TestFullDiskIsNotACrash(t *testing.T) {
+	s := newFakeControl(t)
+	dir := smallDisk(t)
+	r, _ := onTrial(t, s)
+	r.stop()
+	if err := os.CopyFS(dir, os.DirFS(r.dir)); err != nil {
+		t.Fatal(err)
+	}
+	fill(t, dir)
+	if r = boot(t, s, dir); r.revision() != 2 || r.disk.trial.failed() != nil {
+		t.Errorf("the node serves revision %d, and reports crashes of %v", r.revision(), r.disk.trial.failed())
+	}
+}
+
 func TestNodeStartsFromAReadOnlyDisk(t *testing.T) {
 	s := newFakeControl(t)
 	dir := smallDisk(t)

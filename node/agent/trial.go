@@ -106,12 +106,12 @@ func (t *trial) resume(release *fleetv1.Release) {
 	t.save(t.mark.Tries + 1)
 }
 
-// save updates the trial marker on disk. The caller holds mu.
+// save updates the trial marker. The count in memory changes even if the disk is full, since failed subtracts
+// the current process from it. The caller holds mu.
 func (t *trial) save(tries uint64) {
 	mark := &bundle.Trial{Release: t.mark.Release, Tries: tries}
 	if err := t.directory.SaveTrial(*mark); err != nil {
 		t.logSaveError(mark.Release, err)
-		return
 	}
 	t.mark = mark
 }
