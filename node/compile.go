@@ -43,6 +43,7 @@ type compiler struct {
 	*Node
 	previous *Generation // the live generation, or nil
 	g        *Generation
+	stored   bool // see PrepareStored
 	// listeners holds the listener resources, parallel to g.services.
 	listeners []*resourcev1.Listener
 	// namesListeners is set if any route is restricted to specific listeners.
@@ -56,12 +57,12 @@ type compiler struct {
 
 // compile builds a generation. On failure it releases everything and returns a Refusals error. The caller
 // holds mu.
-func (n *Node) compile(release *fleetv1.Release, b *bundle.Bundle) (*Generation, error) {
+func (n *Node) compile(release *fleetv1.Release, b *bundle.Bundle, stored bool) (*Generation, error) {
 	g := &Generation{node: n, release: release, bundle: b}
 	g.unpinFunc = g.unpin
 	g.refs.Store(1)
 	n.generations.Add(1)
-	c := &compiler{Node: n, previous: n.live.Load(), g: g}
+	c := &compiler{Node: n, previous: n.live.Load(), g: g, stored: stored}
 	c.env = proxy.Env{
 		Env: filter.Env{Resource: g.resourceBody, Cache: &n.filterCache}, Auth: n.auth, Backends: n.registry, Files: n.files.Compile,
 		Pool: g.upstreamPool,

@@ -156,6 +156,7 @@ func (c *compiler) bind(s *service, address string) {
 	ctx, cancel := context.WithTimeout(context.Background(), bindTimeout)
 	defer cancel()
 	p := &port{address: address}
+	p.awaitsAddress.Store(c.stored && listener.IsAddressMissing(address))
 	socket, hold := c.inherited.takeTCP(s.name, address)
 	var err error
 	if socket == nil {
@@ -172,7 +173,7 @@ func (c *compiler) bind(s *service, address string) {
 		ConnServer: p.server, TLS: p.tls, CloseAfterResponse: c.Draining, Limit: c.limit,
 		TrustedProxies: &listener.TrustedProxies{Networks: p.proxyProtocolNetworks, Headers: &c.proxyHeaders},
 		Logger:         c.logger, SharePortWith: c.replacedSocket(address),
-		HandshakeFailed: failed,
+		HandshakeFailed: failed, FreeBind: p.awaitsAddress.Load(),
 	})
 	if err != nil {
 		c.refusals.addf(c.bindField(s.name, err), "cannot listen on %s: %s%s",
@@ -181,6 +182,22 @@ func (c *compiler) bind(s *service, address string) {
 	}
 	p.Listener = bound
 	s.port, s.bound = p, true
+}
+
+// MissingAddresses returns the listen addresses that no interface has had since startup; see PrepareStored.
+func (n *Node) MissingAddresses() (missing []string) {
+	live := n.live.Load()
+	if live == nil {
+		return nil
+	}
+	for _, s := range live.services {
+		if s.port.awaitsAddress.Load() && listener.IsAddressMissing(s.port.address) {
+			missing = append(missing, s.port.address)
+		} else {
+			s.port.awaitsAddress.Store(false)
+		}
+	}
+	return missing
 }
 
 // replacedSocket returns a socket on address's port that the next generation may drop, or nil. It never returns

@@ -114,6 +114,7 @@ func (c *compiler) bindHTTP3(s *service, l *resourcev1.Listener) {
 		Server: connserver.New(c.proxy, p), TLS: p.http3TLS, Config: c.http3.config,
 		CloseAfterResponse: c.Draining, Keys: c.http3.keys, ServerID: c.http3.serverID, Logger: c.logger, Limit: c.limit,
 		Inherited: c.inherited.takeUDP(s.name, p.address), Replaces: same, SharePortWith: other,
+		FreeBind: p.awaitsAddress.Load(),
 	})
 	if err != nil {
 		c.refusals.addf(http3Field(s.name), "cannot listen on UDP %s: %s", at, reasonUDP(err))
@@ -181,7 +182,7 @@ func (n *Node) retryHTTP3() {
 	if live == nil || n.prepared != nil || n.stopping.Load() {
 		return
 	}
-	g, err := n.compile(live.release, live.bundle)
+	g, err := n.compile(live.release, live.bundle, false)
 	if err != nil {
 		n.logger.Debug("cannot open the HTTP/3 port", "error", err)
 		return

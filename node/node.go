@@ -263,6 +263,16 @@ func (n *Node) close() {
 // Discard. release identifies the bundle in status reports and logs. The error is Refusals, ErrPrepared or
 // ErrStopping.
 func (n *Node) Prepare(release *fleetv1.Release, b *bundle.Bundle) (*Generation, error) {
+	return n.prepare(release, b, false)
+}
+
+// PrepareStored is like Prepare, for a bundle that the node served before it restarted. A listener whose IP
+// address is missing, such as that of a VPN, waits for the address instead of failing the other listeners.
+func (n *Node) PrepareStored(release *fleetv1.Release, b *bundle.Bundle) (*Generation, error) {
+	return n.prepare(release, b, true)
+}
+
+func (n *Node) prepare(release *fleetv1.Release, b *bundle.Bundle, stored bool) (*Generation, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.stopping.Load() {
@@ -271,7 +281,7 @@ func (n *Node) Prepare(release *fleetv1.Release, b *bundle.Bundle) (*Generation,
 	if n.prepared != nil {
 		return nil, ErrPrepared
 	}
-	g, err := n.compile(release, b)
+	g, err := n.compile(release, b, stored)
 	if err != nil {
 		return nil, err
 	}

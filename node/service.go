@@ -24,6 +24,8 @@ type port struct {
 	*listener.Listener
 	server  *connserver.Server
 	address string // configured host:port
+	// awaitsAddress is set if the address was missing at startup, and has not been seen since.
+	awaitsAddress atomic.Bool
 	// serving is the active service, or nil. One atomic store switches routes, certificates and all other
 	// settings.
 	serving atomic.Pointer[service]

@@ -13,7 +13,8 @@ import (
 
 // loadOrEnroll returns the node's identity, enrolling the node if it is new. If the stored identity is
 // corrupt, corruption holds the cause and id suffices only to serve the last config. A corrupt identity is
-// never replaced automatically, because a join token does not prove that this is the same node.
+// never replaced automatically, because a join token does not prove that this is the same node. The exception
+// is the node of pyserve run, whose agent enrolls it while it serves.
 func loadOrEnroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (id *agent.Identity, corruption, err error) {
 	id, err = agent.LoadIdentity(o.dataDir)
 	switch {
@@ -22,6 +23,11 @@ func loadOrEnroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (id *
 		return id, nil, err
 	case err == nil:
 		return id, nil, nil
+	case o.ownToken != nil && (errors.Is(err, agent.ErrNotEnrolled) || errors.Is(err, agent.ErrCorrupt)):
+		if id, err = agent.DegradedIdentity(o.dataDir, o.name); err != nil {
+			id, err = enroll(ctx, o, logger)
+		}
+		return id, nil, err
 	case errors.Is(err, agent.ErrNotEnrolled):
 		id, err = enroll(ctx, o, logger)
 		return id, nil, err

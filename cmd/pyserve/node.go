@@ -50,6 +50,10 @@ type nodeOptions struct {
 	token string
 	// configFile is [agent.Options.ConfigFile]. Only pyserve run sets it.
 	configFile func() (problem, notice string)
+	// ownToken is [agent.Options.OwnToken]. Only pyserve run sets it.
+	ownToken func(ctx context.Context, keyHash []byte) (string, error)
+	// deferGossip delays gossip until the node connects to a control node.
+	deferGossip bool
 	// predecessor is the process that this one replaces, or nil.
 	predecessor *upgrade.Predecessor
 	// activated holds the listeners passed in by systemd socket activation.

@@ -194,7 +194,7 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 		},
 		Gossip: m.address, OnIdentity: m.updateIdentity, Peers: m.servingPeers, Logger: logger,
 		ControlAlive: m.controlAlive, Unreachable: m.unreachable,
-		Docker: p.docker, ConfigFile: o.configFile,
+		Docker: p.docker, ConfigFile: o.configFile, OwnToken: o.ownToken,
 	})
 }
 
@@ -204,6 +204,9 @@ func (p *nodeProcess) replacePredecessor(o nodeOptions, id *agent.Identity, m *m
 		return err
 	}
 	p.undo.Add(o.predecessor.Stop)
+	if o.deferGossip {
+		return nil
+	}
 	// An enrolled node has stored gossip keys and seeds. A new node gets them from a control node.
 	if err := m.start(id); err != nil {
 		if o.predecessor == nil {

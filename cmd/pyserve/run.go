@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -182,11 +181,16 @@ func (o runOptions) serve(ctx context.Context, out io.Writer, logger, components
 }
 
 func (o runOptions) startNode(ctx context.Context, settings run.NodeOptions, logger *slog.Logger) (*nodeProcess, error) {
-	host, err := reachableAddress(settings.Control.IP)
+	host, port, err := net.SplitHostPort(settings.Control)
+	if ip := net.ParseIP(cmp.Or(host, "::")); err == nil && ip != nil {
+		host, err = reachableAddress(ip)
+	}
 	if err != nil {
 		return nil, err
 	}
-	o.node.controls = []string{net.JoinHostPort(host, strconv.Itoa(settings.Control.Port))}
+
+	o.node.controls = []string{net.JoinHostPort(host, port)}
+	o.node.ownToken, o.node.deferGossip = settings.OwnToken, settings.DeferGossip
 	o.node.name, o.node.token, o.node.configFile = settings.Name, settings.Token, settings.ConfigFile
 	return startNode(ctx, o.node, logger)
 }

@@ -90,6 +90,10 @@ type Options struct {
 	// Token is an optional join token, used to enroll again after an ephemeral node was unregistered, or
 	// after a control node lost its data and created a new cluster.
 	Token string
+	// OwnToken is set if Controls is a control node in this process. It returns a join token for a node that this
+	// control node does not accept, or the reason why the node must not enroll. keyHash is the SHA-256 hash of the
+	// node's public key, or nil for a [DegradedIdentity], which Run then replaces.
+	OwnToken func(ctx context.Context, keyHash []byte) (string, error)
 	// Logger is required.
 	Logger *slog.Logger
 	// Now is the clock for certificate renewal and release trial periods. If nil, time.Now is used.
@@ -316,7 +320,7 @@ func (a *Agent) Run(ctx context.Context) {
 
 // logConnectionError logs an error unless it repeats the previous one for that address.
 func (a *Agent) logConnectionError(address string, err error) {
-	if _, until := a.identity.Load().Lifetime(); a.options.Now().After(until) {
+	if _, until := a.identity.Load().Lifetime(); !until.IsZero() && a.options.Now().After(until) {
 		err = fmt.Errorf("%w; the node's certificate expired on %s and will be renewed when a control node accepts it",
 			err, until.Format(time.DateOnly))
 	}
@@ -340,6 +344,9 @@ const unregisterDelay = 5 * time.Second
 
 // runSession opens a stream and serves it until it fails or ctx is done.
 func (a *Agent) runSession(ctx context.Context, to *established) error {
+	if a.identity.Load().isDegraded() {
+		return errNoIdentity
+	}
 	conn, err := a.dial(to)
 	if err != nil {
 		return err
@@ -419,13 +426,15 @@ func plainError(err error) error {
 }
 
 // compile prepares a generation from a bundle. On failure, it returns the reasons for rejecting the bundle.
-func (a *Agent) compile(release *fleetv1.Release, b *bundle.Bundle) (*node.Generation, []*fleetv1.Refusal) {
+func (a *Agent) compile(
+	release *fleetv1.Release, b *bundle.Bundle, prepare func(*fleetv1.Release, *bundle.Bundle) (*node.Generation, error),
+) (*node.Generation, []*fleetv1.Refusal) {
 	if d := a.options.Docker; d != nil {
 		if err := d.CheckBundle(b); err != nil {
 			return nil, refusal("--docker", err)
 		}
 	}
-	generation, err := a.options.Node.Prepare(release, b)
+	generation, err := prepare(release, b)
 	if err == nil {
 		return generation, nil
 	}

@@ -31,6 +31,8 @@ func isOlder(offered, served *fleetv1.Release) bool {
 // rollback is set if the control node marked the offer as a rollback.
 func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback bool) (*candidate, []*fleetv1.Refusal) {
 	switch served := a.applied(); {
+	case a.session != nil && a.isOwn(a.session.control) && release.GetRevision() == 1:
+		// The process has a new store, and applies its config file.
 	case release.GetEpoch() < a.disk.epoch:
 		return nil, refusal("", fmt.Errorf("bundle epoch %d is older than the node's epoch %d: "+
 			"the control node has lost data; run pyservectl restore to start a new epoch",
@@ -42,7 +44,7 @@ func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback boo
 	if failed := a.disk.trial.failed(); failed != nil && sameRelease(failed, release) {
 		return nil, refusal("", crashError{release.GetRevision()})
 	}
-	generation, refusals := a.compile(release, b)
+	generation, refusals := a.compile(release, b, a.options.Node.Prepare)
 	if refusals != nil {
 		return nil, refusals
 	}

@@ -47,7 +47,7 @@ func OpenDataDir(path string) (*DataDir, error) {
 // RestrictSecrets makes the secret files in a data directory readable only by their owner and logs each
 // change. Failures are only logged, so that a node can start from a read-only disk.
 func RestrictSecrets(logger *slog.Logger, path string) {
-	if err := bundle.Restrict(logger, path, identityFile, issuedFile, bundlesDir); err != nil {
+	if err := bundle.Restrict(logger, path, IdentityFile, issuedFile, bundlesDir); err != nil {
 		logger.Error("other users can read secret files in the data directory", "error", err)
 	}
 }

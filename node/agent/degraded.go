@@ -30,7 +30,8 @@ const (
 )
 
 // DegradedIdentity returns an identity with only the release key, for a node whose identity file is corrupt.
-// It can verify bundles on disk but cannot connect to anything. Use it with [Agent.RunDegraded].
+// It can verify bundles on disk but cannot connect to anything. Use it with [Agent.RunDegraded],
+// or with [Options.OwnToken].
 func DegradedIdentity(dataDir, name string) (*Identity, error) {
 	key, err := loadReleaseKey(dataDir, releaseKeyFile)
 	if err != nil {
@@ -40,6 +41,8 @@ func DegradedIdentity(dataDir, name string) (*Identity, error) {
 	id.releaseKeys, _ = loadReleaseKeys(dataDir) // New logs any error
 	return id, nil
 }
+
+func (id *Identity) isDegraded() bool { return id.pair.Leaf == nil }
 
 func loadReleaseKey(dataDir, file string) (ed25519.PublicKey, error) {
 	path := filepath.Join(dataDir, file)

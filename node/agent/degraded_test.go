@@ -26,7 +26,7 @@ func dataDirWithDamagedIdentity(t *testing.T, s *fakeControl) (dir string) {
 	if r := boot(t, s, dir); r.revision() != 1 {
 		t.Fatalf("the node serves revision %d", r.revision())
 	}
-	if err := os.WriteFile(filepath.Join(dir, identityFile), []byte("{"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, IdentityFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return dir

@@ -101,7 +101,7 @@ func (a *Agent) boot() {
 	if a.foreign {
 		a.disk.epoch = 0
 	}
-	prepared, refusals := a.compile(release, b)
+	prepared, refusals := a.compile(release, b, a.options.Node.PrepareStored)
 	if refusals != nil {
 		a.bootPending = true
 		a.reportRefusals(release, "cannot serve the last known good bundle", refusals)
@@ -112,6 +112,10 @@ func (a *Agent) boot() {
 	a.setServed(release, b)
 	a.refusals = nil
 	a.options.Logger.Info("serving the last known good bundle", "revision", release.GetRevision(), "digest", b.Digest().Short())
+	for _, address := range a.options.Node.MissingAddresses() {
+		a.options.Logger.Warn("no interface has a listener's address; it accepts connections once one does",
+			"address", address)
+	}
 	if failed := a.disk.trial.failed(); failed != nil && !sameRelease(failed, release) {
 		a.reportRefusals(failed, "fell back to the previous revision", refusal("", crashError{failed.GetRevision()}))
 	}
@@ -205,6 +209,9 @@ func (a *Agent) notes() []string {
 	}
 	if failure := a.options.Node.HTTP3Failure(); failure != "" {
 		notes = append(notes, failure)
+	}
+	for _, address := range a.options.Node.MissingAddresses() {
+		notes = append(notes, "waiting for an interface to have the listen address "+address)
 	}
 	if a.sourcePeer != "" {
 		notes = append(notes, fmt.Sprintf("revision %d was fetched from peer %s because no control node was reachable",

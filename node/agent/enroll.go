@@ -226,22 +226,25 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	return id, id.save(o.DataDir)
 }
 
-// enrollAgain registers an ephemeral node that was unregistered after an outage or a restart. The node keeps
-// its key, which signs its gossip messages.
-func (a *Agent) enrollAgain(ctx context.Context, control *established) error {
+// enrollAgain registers a node that its cluster no longer accepts, such as an ephemeral node after an outage. The
+// node keeps its key, which signs its gossip messages.
+func (a *Agent) enrollAgain(ctx context.Context, control *established, token string) error {
 	old := a.identity.Load()
 	request, err := old.request()
 	if err != nil {
 		return err
 	}
 	fresh, err := enrollAt(ctx, control, old.KeyPEM, request,
-		EnrollOptions{Token: a.options.Token, Name: old.Name, DataDir: a.options.DataDir})
+		EnrollOptions{Token: token, Name: old.Name, DataDir: a.options.DataDir})
 	if err != nil {
 		return err
 	}
 	fresh.keep(old)
 	a.identity.Store(fresh)
-	a.options.Logger.Info("re-enrolled after the control node unregistered this ephemeral node", "control", control.Address)
+	a.certificateRejected = false
+	if a.options.Ephemeral {
+		a.options.Logger.Info("re-enrolled after the control node unregistered this ephemeral node", "control", control.Address)
+	}
 	return nil
 }
 

@@ -90,7 +90,7 @@ func TestUnsavedGossipKeysAreNotConfirmed(t *testing.T) {
 	r := newTestAgent(t, s, testOptions{}).run()
 	w := s.welcomeWithKeys(t, someKeys(1))
 	w.waitForKeys(t, someKeys(1))
-	path := filepath.Join(r.dir, identityFile)
+	path := filepath.Join(r.dir, IdentityFile)
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,8 @@ import (
 // controlServerName is the name in every control node's certificate, regardless of its address.
 const controlServerName = "control.pyserve.internal"
 
-const identityFile = "identity.json"
+// IdentityFile holds the node's [Identity], in its data directory.
+const IdentityFile = "identity.json"
 
 // identityVersion is the format version of the identity file. Release 0.1.0 rejects unknown JSON keys, including
 // the version key, so new fields need a separate file as long as downgrading to 0.1.0 is supported.
@@ -72,9 +73,12 @@ type Identity struct {
 // ErrNotEnrolled is returned if the data directory holds no identity.
 var ErrNotEnrolled = errors.New("not enrolled yet")
 
+// ErrCorrupt is returned for an identity file that is invalid, but not of a newer version.
+var ErrCorrupt = errors.New("corrupt")
+
 // LoadIdentity reads the identity from a node's data directory. It returns [ErrNotEnrolled] if there is none.
 func LoadIdentity(dataDir string) (*Identity, error) {
-	path := filepath.Join(dataDir, identityFile)
+	path := filepath.Join(dataDir, IdentityFile)
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNotEnrolled
@@ -103,8 +107,8 @@ func corruptError(path string, how error) error {
 	if errors.As(how, new(*datafile.VersionError)) {
 		return fmt.Errorf("cannot read %s: %w", path, how)
 	}
-	return fmt.Errorf("%s is corrupt (%w); to re-enroll the node, run pyservectl node revoke NAME, "+
-		"remove the file and start the node with a join token", path, how)
+	return fmt.Errorf("%s is %w (%w); to re-enroll the node, run pyservectl node revoke NAME, "+
+		"remove the file and start the node with a join token", path, ErrCorrupt, how)
 }
 
 func parseIdentity(data []byte) (*Identity, error) {
@@ -155,7 +159,7 @@ func (id *Identity) save(dataDir string) error {
 		return fmt.Errorf("encode node identity: %w", err)
 	}
 	// The write is synced, since a node that loses its identity needs a new token.
-	if err := datafile.WriteFile(filepath.Join(dataDir, identityFile), append(indented.Bytes(), '\n')); err != nil {
+	if err := datafile.WriteFile(filepath.Join(dataDir, IdentityFile), append(indented.Bytes(), '\n')); err != nil {
 		return fmt.Errorf("write node identity: %w", err)
 	}
 	return nil
@@ -177,8 +181,11 @@ func (id *Identity) tlsConfig(now func() time.Time) *tls.Config {
 // Signer returns the certificate's private key.
 func (id *Identity) Signer() crypto.Signer { return id.pair.PrivateKey.(crypto.Signer) }
 
-// Lifetime returns the validity period of the certificate.
+// Lifetime returns the validity period of the certificate, or zero for a [DegradedIdentity].
 func (id *Identity) Lifetime() (from, until time.Time) {
+	if id.isDegraded() {
+		return from, until
+	}
 	return id.pair.Leaf.NotBefore, id.pair.Leaf.NotAfter
 }
 
@@ -204,6 +211,15 @@ func (id *Identity) request() ([]byte, error) {
 	return x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: id.Name},
 	}, id.pair.PrivateKey)
+}
+
+// keyAndRequest is like request, but creates a key for a [DegradedIdentity].
+func (id *Identity) keyAndRequest() (keyPEM string, request []byte, err error) {
+	if id.isDegraded() {
+		return newKey(id.Name)
+	}
+	request, err = id.request()
+	return id.KeyPEM, request, err
 }
 
 // newKey creates a private key and a certificate signing request for it.

@@ -33,7 +33,7 @@ func TestIdentityFileIsPrivate(t *testing.T) {
 	if err := id.save(dir); err != nil { // overwrites the existing file
 		t.Fatal(err)
 	}
-	path := filepath.Join(dir, identityFile)
+	path := filepath.Join(dir, IdentityFile)
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("its mode is %v, %v", info.Mode(), err)
@@ -64,7 +64,7 @@ func TestMissingIdentity(t *testing.T) {
 
 func TestUnreadableIdentity(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.Mkdir(filepath.Join(dir, identityFile), 0o700); err != nil {
+	if err := os.Mkdir(filepath.Join(dir, IdentityFile), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := LoadIdentity(dir); err == nil || errors.Is(err, ErrNotEnrolled) {
@@ -77,7 +77,7 @@ func TestCorruptIdentityErrorHasHint(t *testing.T) {
 	if err := s.identity(t).save(dir); err != nil {
 		t.Fatal(err)
 	}
-	path := filepath.Join(dir, identityFile)
+	path := filepath.Join(dir, IdentityFile)
 	good, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -307,7 +307,7 @@ func TestControlMustHaveThePinnedCA(t *testing.T) {
 // changeIdentity changes the keys of an identity file.
 func changeIdentity(t *testing.T, dir string, change func(map[string]any)) {
 	t.Helper()
-	path := filepath.Join(dir, identityFile)
+	path := filepath.Join(dir, IdentityFile)
 	data, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

@@ -54,20 +54,30 @@ func (a *Agent) enrollIfLost(ctx context.Context, round *controlRound, known []s
 		clear(round.replies)
 	}
 	away := a.recordForeign(to)
+	validFrom, _ := a.identity.Load().Lifetime()
 	switch {
+	case errors.Is(err, errNoIdentity):
+		return a.enrollOwn(ctx, to, err)
 	case to.foreign.Load():
 		round.setReply(to.Address, foreign)
 		lost := round.only(known, foreign) || away >= leaveDelay && round.only(known, foreign, unreachable)
 		controlAlive := a.options.ControlAlive != nil && a.options.ControlAlive()
-		if lost && !controlAlive && a.options.Token != "" {
-			return a.joinCluster(ctx, to, errForeignControl)
+		switch {
+		case !lost || controlAlive:
+		case a.isOwn(to):
+			return a.enrollOwn(ctx, to, errForeignControl)
+		case a.options.Token != "":
+			return a.joinCluster(ctx, to, a.options.Token, errForeignControl)
 		}
 		return errForeignControl
-	case to.unregistered:
+	case to.unregistered, a.options.OwnToken != nil && !to.welcomed && a.options.Now().Before(validFrom):
 		round.setReply(to.Address, rejected)
-		mayEnroll := a.options.Ephemeral && a.options.Token != "" && !a.revoked
-		if mayEnroll && round.only(known, rejected, foreign, unreachable) {
-			return a.enrollAgain(ctx, to)
+		switch {
+		case !round.only(known, rejected, foreign, unreachable):
+		case a.isOwn(to):
+			return a.enrollOwn(ctx, to, err)
+		case a.options.Ephemeral && a.options.Token != "" && !a.revoked:
+			return a.enrollAgain(ctx, to, a.options.Token)
 		}
 	case to.trusted.Load():
 		round.setReply(to.Address, busy)
@@ -104,9 +114,9 @@ func (a *Agent) foreignNotes() (notes []string) {
 // joinCluster enrolls the node with a control node whose CA is untrusted, provided that the join token
 // belongs to that control node's cluster. The node keeps its name and key and continues to serve. err is the
 // original connection error.
-func (a *Agent) joinCluster(ctx context.Context, control *established, err error) error {
+func (a *Agent) joinCluster(ctx context.Context, control *established, token string, err error) error {
 	old := a.identity.Load()
-	request, requestErr := old.request()
+	keyPEM, request, requestErr := old.keyAndRequest()
 	if requestErr != nil {
 		return requestErr
 	}
@@ -115,8 +125,8 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 			return err
 		}
 	}
-	fresh, enrolErr := enrollAt(ctx, control, old.KeyPEM, request,
-		EnrollOptions{Token: a.options.Token, Name: old.Name, DataDir: a.options.DataDir})
+	fresh, enrolErr := enrollAt(ctx, control, keyPEM, request,
+		EnrollOptions{Token: token, Name: old.Name, DataDir: a.options.DataDir})
 	var refused *RefusedError
 	if errors.As(enrolErr, &refused) && refused.foreign {
 		return err // the token belongs to the old cluster too

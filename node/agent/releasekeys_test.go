@@ -104,7 +104,7 @@ func TestNodeThatMissedTheNewReleaseKeyReturns(t *testing.T) {
 	returned.stop = func() {}
 
 	// The identity file is corrupt as well.
-	path := filepath.Join(r.dir, identityFile)
+	path := filepath.Join(r.dir, IdentityFile)
 	intact, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
 	"sync/atomic"
 	"time"
@@ -22,7 +21,6 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/quickconfig"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control"
-	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
@@ -70,8 +68,12 @@ func (o Options) ControlDir() string { return filepath.Join(o.DataDir, "control"
 // NodeOptions are the settings of the node that are not flags.
 type NodeOptions struct {
 	Name    string
-	Control *net.TCPAddr // the control node's listen address
-	Token   string       // a join token, if the node must enroll
+	Control string // the control node's listen address
+	Token   string // a join token, if the node must enroll before it starts
+	// DeferGossip is set if the control node's address is missing. The node's gossip address derives from it.
+	DeferGossip bool
+	// OwnToken is [agent.Options.OwnToken].
+	OwnToken func(ctx context.Context, keyHash []byte) (string, error)
 	// ConfigFile is [agent.Options.ConfigFile].
 	ConfigFile func() (problem, notice string)
 }
@@ -109,6 +111,8 @@ func (l ControlListeners) close() {
 type Process struct {
 	options Options
 	logger  *slog.Logger
+
+	identityRemoved bool // the node's identity file was missing at startup
 
 	file           *configFile
 	node           *Node
@@ -158,16 +162,22 @@ func (p *Process) Listeners() map[string]net.Listener {
 	return map[string]net.Listener{"control-listen": c.Listeners.GRPC, "control-admin": c.Listeners.Admin}
 }
 
-// start starts the node. A new node must enroll, so in that case it starts the control node first.
+// start starts the node. If the node can have no stored config, it starts the control node first, to enroll it.
 func (p *Process) start(ctx context.Context) (err error) {
 	o := &p.options
 	id, err := agent.LoadIdentity(o.NodeDir())
-	enrolled := !errors.Is(err, agent.ErrNotEnrolled)
+	p.identityRemoved = errors.Is(err, agent.ErrNotEnrolled)
+	isNew := false
 	if err == nil {
 		o.Name = cmp.Or(o.Name, id.Name) // a container's host name changes
+		isNew = o.Name != id.Name && !control.HasCluster(o.ControlDir())
+	} else if p.identityRemoved || errors.Is(err, agent.ErrCorrupt) {
+		_, err := agent.DegradedIdentity(o.NodeDir(), o.Name)
+		isNew = err != nil
 	}
 	o.Name = cmp.Or(o.Name, o.DefaultName)
-	if !enrolled {
+
+	if isNew && id == nil {
 		c, err := p.file.load()
 		if err != nil {
 			return err
@@ -176,10 +186,17 @@ func (p *Process) start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := p.listen(); err != nil {
+
+	options := NodeOptions{Name: o.Name, Control: o.ControlListen, OwnToken: p.joinToken, ConfigFile: p.file.report}
+	switch err := p.listen(); {
+	case err == nil:
+		options.Control = p.listeners.GRPC.Addr().String()
+	case isNew || !mayListenLater(err):
 		return err
+	default: // superviseControl tries again, and reports the error
+		options.DeferGossip = isAddressMissing(err)
 	}
-	options := NodeOptions{Name: o.Name, Control: p.listeners.GRPC.Addr().(*net.TCPAddr), ConfigFile: p.file.report}
+
 	defer func() {
 		if c := p.control.Load(); err != nil && c != nil {
 			err = errors.Join(err, c.Shutdown())
@@ -187,8 +204,11 @@ func (p *Process) start(ctx context.Context) (err error) {
 			p.listeners.close()
 		}
 	}()
-	if o.Predecessor == nil && (!enrolled || !control.HasCluster(o.ControlDir())) {
-		if options.Token, err = p.prepareEnrollment(ctx, enrolled); err != nil {
+	if o.Predecessor == nil && isNew {
+		if _, err := p.startControl(ctx); err != nil {
+			return p.withRemedy(err)
+		}
+		if options.Token, err = p.joinToken(ctx, nil); err != nil {
 			return err
 		}
 	}
@@ -226,23 +246,9 @@ func (o Options) listenControl(old *upgrade.Predecessor) (l ControlListeners, er
 	}
 	if err != nil {
 		l.close()
+		return ControlListeners{}, listenError{err}
 	}
-	return l, err
-}
-
-// prepareEnrollment starts the control node and returns its join token.
-func (p *Process) prepareEnrollment(ctx context.Context, enrolled bool) (string, error) {
-	c, err := p.startControl(ctx)
-	if err != nil {
-		return "", err
-	}
-	if !enrolled { // the node's directory may have been lost
-		if _, err := c.Nodes.Revoke(ctx, p.options.Name); err != nil && !errors.Is(err, nodes.ErrNodeNotFound) {
-			return "", err
-		}
-	}
-	token, err := os.ReadFile(filepath.Join(p.options.ControlDir(), control.JoinTokenFile))
-	return string(token), err
+	return l, nil
 }
 
 // startControl starts the control node. Only the first call uses the sockets from listen.
@@ -287,7 +293,7 @@ func (p *Process) runControl(ctx, stopping context.Context) (err error) {
 	c := p.control.Load()
 	if c == nil {
 		if c, err = p.startControl(ctx); err != nil {
-			return err
+			return p.withRemedy(err)
 		}
 	}
 	c.Go(func(ctx context.Context) { p.report(ctx, c) })

@@ -41,6 +41,8 @@ type HTTP3Options struct {
 	Logger *slog.Logger
 	// Limit is shared with the process's other listeners. If nil, a private limit is used.
 	Limit *Limit
+	// FreeBind is like Options.FreeBind.
+	FreeBind bool
 	// Inherited, if non-nil, is the socket inherited from the previous process.
 	Inherited *InheritedUDP
 	// Replaces, if non-nil, is an earlier HTTP3 listener on the same address. If that listener is still

@@ -99,6 +99,8 @@ type Options struct {
 	// such as "127.0.0.1:80" when binding "0.0.0.0:80", which would otherwise conflict. Close it once the new
 	// listener is in use.
 	SharePortWith *net.TCPListener
+	// FreeBind allows an address that no interface has yet, on Linux. Connections arrive once it is assigned.
+	FreeBind bool
 }
 
 func (o *Options) validate() error {
@@ -179,7 +181,7 @@ func Bind(ctx context.Context, address string, o Options) (*Listener, error) {
 	tcp := o.Socket
 	if tcp == nil {
 		var err error
-		if tcp, err = bind(ctx, address, o.SharePortWith); err != nil {
+		if tcp, err = bind(ctx, address, o.SharePortWith, o.FreeBind); err != nil {
 			return nil, fmt.Errorf("cannot listen on %s: %w", address, err)
 		}
 	} else if err := setKeepAlive(tcp); err != nil {
@@ -221,8 +223,8 @@ func newListener(socket *socket.Listener, o Options) *Listener {
 
 // bind listens on address. If the bind conflicts with the socket other on the same port, it retries with
 // SO_REUSEPORT.
-func bind(ctx context.Context, address string, other *net.TCPListener) (*net.TCPListener, error) {
-	socket, err := listen(ctx, net.ListenConfig{}, address)
+func bind(ctx context.Context, address string, other *net.TCPListener, free bool) (*net.TCPListener, error) {
+	socket, err := listen(ctx, listenConfig(free), address)
 	if other == nil || !errors.Is(err, syscall.EADDRINUSE) || !samePort(address, other.Addr().String()) {
 		return socket, err
 	}
@@ -230,6 +232,26 @@ func bind(ctx context.Context, address string, other *net.TCPListener) (*net.TCP
 		return shared, nil
 	}
 	return nil, err
+}
+
+func listenConfig(free bool) net.ListenConfig {
+	if free {
+		return net.ListenConfig{Control: freeBind}
+	}
+	return net.ListenConfig{}
+}
+
+// IsAddressMissing reports whether the host of address is an IP address that no interface has.
+func IsAddressMissing(address string) bool {
+	at, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return false
+	}
+	probe, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(at.Addr(), 0)))
+	if err == nil {
+		probe.Close()
+	}
+	return errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
 // listen opens a socket. Accepted connections use TCP_NODELAY and Go's default keepalive settings: nine

@@ -77,7 +77,7 @@ func bindQUIC(ctx context.Context, at *net.TCPAddr, o *HTTP3Options) (*quicSocke
 	if at.IP.To4() != nil {
 		network = "udp4" // with "udp", Go would listen on all IPv6 addresses as well for 0.0.0.0
 	}
-	var config net.ListenConfig
+	config := listenConfig(o.FreeBind)
 	conn, err := config.ListenPacket(ctx, network, at.String())
 	if other := o.SharePortWith; other != nil && errors.Is(err, syscall.EADDRINUSE) {
 		if shared, sharedErr := bindReusePortUDP(ctx, network, at.String(), other.socket.packets.UDPConn); sharedErr == nil {
