@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"crypto/x509"
 	"fmt"
 	"net"
 	"os"
@@ -191,4 +192,20 @@ func TestRunGetsACertificate(t *testing.T) {
 	if serials[0] != serials[1] {
 		t.Errorf("the certificate changed from %s to %s in a restart", serials[0], serials[1])
 	}
+}
+
+func TestRunWithTheLocalCA(t *testing.T) {
+	t.Parallel()
+	m := newRunDir(t)
+	args := []string{"--from", "wiki.internal:8443", "--to", newBackend(t, "b").address(), "--print-config"}
+	runToEnd(t, m.command(args...), "").expect(t, 0, "names a key in --data-dir", "--local-ca")
+
+	m.start(append(args[:4], "--local-ca")...)
+	m.prints("get local-ca")
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(ctlIn(t, m.dir, "get", "local-ca").must(t, 0).stdout))
+	if _, err := handshake(t.Context(), m.listen, "wiki.internal", roots); err != nil {
+		t.Error(err)
+	}
+	m.stop(t)
 }

@@ -50,6 +50,7 @@ machines can join.`,
   pyserve run --from shop.example.com --to 127.0.0.1:3000   # HTTPS, with a certificate from Let's Encrypt
   pyserve run --from localhost:8443 --to 127.0.0.1:3000     # HTTPS, with a self-signed certificate
   pyserve run --from :8080 --to 127.0.0.1:3000              # plain HTTP
+  pyserve run --from wiki.internal --to 127.0.0.1:3000 --local-ca
   pyserve run --from shop.example.com --to 127.0.0.1:3000 --print-config > config.yaml
   pyserve run --control-listen 10.0.0.1:7400 config.yaml`,
 		Args: cobra.MaximumNArgs(1),
@@ -72,6 +73,8 @@ machines can join.`,
 		"address to serve: NAME[:PORT] for HTTPS, or [IP]:PORT or http://NAME[:PORT] for HTTP; repeatable, in pairs with --to")
 	f.StringSliceVar(&o.quick.To, "to", nil, "backend for the preceding --from: HOST:PORT, unix:PATH or a URL")
 	f.StringVar(&o.quick.Email, "email", "", "contact address of the ACME account; used with --from")
+	f.BoolVar(&o.quick.LocalCA, "local-ca", false,
+		"certify the private names of --from with the local CA, instead of self-signed certificates")
 	f.BoolVar(&o.printConfig, "print-config", false, "print the config file that is equivalent to --from and --to, and exit")
 	f.StringVar(&o.config.Main, "config", "", "config file or directory, if CONFIG is not given")
 	f.StringArrayVarP(&o.config.Paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
@@ -108,8 +111,16 @@ func (o runOptions) run(cmd *cobra.Command, log logging.Options) error {
 		if err != nil {
 			return err
 		}
+		if o.quick.LocalCA && !c.LocalCA {
+			logger.Warn("--local-ca has no effect: no --from is HTTPS for a name such as localhost or wiki.internal")
+		}
 		if o.printConfig {
 			run.PrintSelfSigned(cmd.ErrOrStderr(), c)
+			if len(c.SelfSigned) > 0 {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the config names a key in --data-dir %s, which other users, "+
+					"such as the systemd service, cannot read; --local-ca avoids this for names such as wiki.internal\n",
+					o.dataDir)
+			}
 			_, err = cmd.OutOrStdout().Write(c.Data)
 			return err
 		}
@@ -215,8 +226,12 @@ func (o runOptions) validate(logger *slog.Logger) error {
 		return errors.New("--print-config requires --from and --to")
 	case !quick && !o.config.IsSet():
 		return errors.New("nothing to serve: pass a config file, or flags such as --from :8080 --to 127.0.0.1:3000")
-	case !quick && o.quick.Email != "":
+	}
+	if o.config.IsSet() && o.quick.Email != "" {
 		logger.Warn("--email has no effect with a config file: set ssl.acme.email")
+	}
+	if o.config.IsSet() && o.quick.LocalCA {
+		logger.Warn("--local-ca has no effect with a config file: set ssl.local_ca")
 	}
 	if o.dataDir == "" {
 		return errors.New("--data-dir must not be empty")

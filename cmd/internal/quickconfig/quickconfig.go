@@ -30,6 +30,7 @@ type Options struct {
 	From, To []string // pairs
 	Email    string
 	Dir      string // the data directory
+	LocalCA  bool   // whether the local CA certifies the private names that it can
 	// Editable selects the config of --print-config, which has defaults for further routes and for later changes.
 	Editable bool
 }
@@ -38,6 +39,7 @@ type Options struct {
 type Config struct {
 	Data       []byte
 	SelfSigned map[string]string // the absolute path of each certificate, by host
+	LocalCA    bool              // whether a host uses the local CA
 }
 
 // document is the subset of the config file that the flags can express.
@@ -56,6 +58,7 @@ type document struct {
 		Enabled      bool                `yaml:"enabled,omitempty"`
 		Certificates []map[string]string `yaml:"certificates,omitempty"`
 		ACME         *acme               `yaml:"acme,omitempty,flow"`
+		LocalCA      bool                `yaml:"local_ca,omitempty"`
 	} `yaml:"ssl,omitempty"`
 }
 
@@ -154,6 +157,8 @@ func New(o Options, now time.Time) (*Config, error) {
 	for _, a := range addresses {
 		if a.isPublic() {
 			d.SSL.ACME = &acme{o.Email}
+		} else if a.SSL && o.LocalCA && model.LocalCAPermits(nil, a.host) {
+			d.SSL.LocalCA, c.LocalCA = true, true
 		} else if a.SSL && c.SelfSigned[a.host] == "" {
 			certificate, key, err := ensureSelfSigned(o.Dir, a.host, now)
 			if err != nil {

@@ -24,6 +24,27 @@ func pairs(t *testing.T, text string) Options {
 	return o
 }
 
+func TestLocalCA(t *testing.T) {
+	o := pairs(t, "wiki.internal 3000 https://10.0.0.1 3000 shop.example.com 3000")
+	o.LocalCA = true
+	c, err := New(o, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, problems := config.Parse(c.Data, os.ReadFile)
+	if len(problems) > 0 || strings.Join(r.LocalNames(), " ") != "10.0.0.1 wiki.internal" || r.ACME == nil {
+		t.Errorf("problems %v in:\n%s", problems, c.Data)
+	}
+	if _, err := os.Stat(o.Dir); err == nil {
+		t.Error("the data directory was created")
+	}
+
+	o.From[0] = "wiki" // outside the CA's name constraints
+	if c, err = New(o, time.Now()); err != nil || len(c.SelfSigned) != 1 || c.SelfSigned["wiki"] == "" {
+		t.Errorf("got %+v, %v; want a self-signed certificate for wiki", c, err)
+	}
+}
+
 func TestConfig(t *testing.T) {
 	const delay = " timeouts: {shutdown_delay: 0s} reverse_proxy: "
 	for flags, want := range map[string]string{

@@ -54,6 +54,10 @@ func (p *Process) report(ctx context.Context, c *Control) {
 	}
 	if quick := p.file.quick.Load(); quick != nil {
 		PrintSelfSigned(&b, quick)
+		if quick.LocalCA {
+			fmt.Fprintf(&b, "private names use the local CA; clients must trust the output of: %s get local-ca\n",
+				p.pyservectl())
+		}
 	}
 	io.WriteString(p.options.Out, b.String())
 
