@@ -98,6 +98,23 @@ func TestRunEnrollsItsNodeAgain(t *testing.T) {
 	}
 }
 
+func TestRunFetchesALostSiteAgain(t *testing.T) {
+	t.Parallel()
+	m := newRunDir(t)
+	if err := os.Mkdir(filepath.Join(m.dir, "site"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	m.write("site/index.html", "index")
+	m.write("config.yaml", strings.Replace(responding("x"), "respond: {body: x}", "files: {dir: site}", 1))
+	for range 2 {
+		m.start("config.yaml")
+		m.responds("index")
+		statusIn(t, m.dir, 0, "converged")
+		m.stop(t)
+		m.remove("data/node/sites")
+	}
+}
+
 func TestRunDoesNotUndoARevocation(t *testing.T) {
 	t.Parallel()
 	m := stoppedRun(t)

@@ -102,7 +102,7 @@ type Options struct {
 
 // Agent connects a node to the control plane. A single goroutine calls Boot, then Run or RunDegraded. Other
 // goroutines may call only Stopping, Control, Controls, Served, MayFetch, PeerIdentity, PeerFetches,
-// ReportStatus and StaleEndpoints.
+// RefusedOffer, ReportStatus and StaleEndpoints.
 type Agent struct {
 	options   Options
 	identity  atomic.Pointer[Identity]
@@ -114,6 +114,7 @@ type Agent struct {
 	connected atomic.Bool            // whether disconnectedSince is zero
 	control   atomic.Pointer[string] // address of the connected control node, or nil
 	statusDue chan struct{}          // see ReportStatus
+	refused   atomic.Bool            // see RefusedOffer
 
 	// mu is held while the node is modified: for each stream event, and while a peer's bundle is activated.
 	// It guards the fields below except loggedErrors, which is owned by Run's goroutine.

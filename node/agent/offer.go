@@ -134,6 +134,7 @@ func (s *session) prepareBundle(o *offer, b *bundle.Bundle) error {
 		return s.refuse(nonce, release, refusals)
 	}
 	s.agent.refusals = nil
+	s.agent.refused.Store(false)
 	s.prepared = &prepared{nonce, *ready}
 	return s.sendPrepared(nonce, nil)
 }
@@ -148,8 +149,12 @@ func withDiskHint(err error) error {
 
 func (s *session) refuse(nonce uint64, release *fleetv1.Release, refusals []*fleetv1.Refusal) error {
 	s.agent.reportRefusals(release, "cannot serve the offered bundle", refusals)
+	s.agent.refused.Store(true)
 	return s.sendPrepared(nonce, refusals)
 }
+
+// RefusedOffer reports whether the node has refused the latest bundle from a control node.
+func (a *Agent) RefusedOffer() bool { return a.refused.Load() }
 
 // assemble builds the offered bundle and verifies its signature.
 func (s *session) assemble(o *offer) (*bundle.Bundle, error) {

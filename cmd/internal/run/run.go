@@ -330,8 +330,9 @@ func (p *Process) checkServing(ctx context.Context, c *Control, fileErr error) {
 		if status.GetRevision() == 0 {
 			reason = fileErr
 		}
+		// The node may reject its own copy, and yet accept the control node's, which comes with its sites.
 		for _, n := range status.GetNodes() {
-			if n.GetName() == p.options.Name && n.NodeState() == operatorv1.NodeRejected {
+			if n.GetName() == p.options.Name && n.NodeState() == operatorv1.NodeRejected && p.node.Agent.RefusedOffer() {
 				reason = fmt.Errorf("cannot serve the stored config: %s", n.GetNote())
 				wanted, _ = c.Revisions.Of("").Resources() // only improves the message
 			}
