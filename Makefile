@@ -20,7 +20,7 @@ PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
 
 # These targets compile each package once and share the result. Profile-guided optimization (PGO)
 # would compile everything a second time, and take three times as long.
-SHARED := up test test-long test-race test-gateway test-packages precompile stress jitter e2e \
+SHARED := up test test-long test-race test-gateway test-packages test-apps precompile stress jitter e2e \
 	lint lint-darwin verify generate gateway-conformance gateway-lab bench-gateway
 $(SHARED): export GOFLAGS := $(shell go env GOFLAGS) -trimpath -pgo=off -gcflags=all=-dwarf=false
 $(filter-out test-race,$(SHARED)): export CGO_ENABLED = 0
@@ -107,6 +107,11 @@ test-pgo: ## run the node's allocation tests with the profile that releases are 
 test-packages: ## send requests through the programs of the .deb, the image and make up; needs root on Debian
 	$(MAKE) build package image PLATFORMS=linux/$$(go env GOARCH)
 	PYSERVE_PACKAGES=1 $(GOTEST) -count=1 -run '^TestPackaged' ./e2e
+
+.PHONY: test-apps
+test-apps: ## take the manual's configs through a first week with Gitea, Django and Vite; needs micromamba and Chromium
+	sh e2e/apps/install-tools
+	PATH="$(CURDIR)/bin/apps/bin:$$PATH" PYSERVE_APPS=1 $(GOTEST) -vet=off -count=1 -v -run '^TestApps' ./e2e
 
 .PHONY: e2e
 e2e: ## run all end-to-end tests, bypassing the test cache
