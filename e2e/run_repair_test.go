@@ -117,6 +117,7 @@ func TestRunFetchesALostSiteAgain(t *testing.T) {
 
 func TestRunDoesNotUndoARevocation(t *testing.T) {
 	t.Parallel()
+	testenv.Long(t, "each start with a revoked node waits for the config file's result")
 	m := stoppedRun(t)
 	m.start("config.yaml")
 	statusIn(t, m.dir, 0, "converged")
