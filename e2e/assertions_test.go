@@ -134,6 +134,25 @@ func TestChangeOfOnlyTheAssertions(t *testing.T) {
 	c.ctl("test").expect(t, 0, "http://shop.test/safe")
 }
 
+func TestAssertionsDuringAPartialOutage(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "n1")
+	up, down := newAppVersion(t, "up"), newAppVersion(t, "down")
+	document := func(weight, change int) string {
+		routes := fmt.Sprintf("hosts: [shop.test], backends: ['%s', {host: 127.0.0.1, port: %d, weight: %d}]\n"+
+			"hosts: [blog.test], respond: {body: v%d}", up.address, port(down.address), weight, change)
+		return asserting(routes, slices.Repeat([]string{"http://shop.test/"}, 40)...)
+	}
+	c.mustApply(document(1, 0))
+
+	down.broken.Store(true)
+	for change := range 3 {
+		c.apply(document(1, change+1)).expect(t, 0)
+	}
+	c.mustApply(document(0, 0))
+	c.apply(document(100, 0)).expect(t, 1, "got 503")
+}
+
 func TestAssertionsOfTeams(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -153,6 +172,7 @@ func TestAssertionsOfTeams(t *testing.T) {
 	}
 	sent := len(admin.asserted())
 	shop("apply", file("", "http://shop.test/")).must(t, 0, "1 assertion passed")
+	c.ctl("test", "--team", "shop").expect(t, 0, "http://shop.test/")
 	shop("test").expect(t, 0, "http://shop.test/").lacks(t, "other.test")
 
 	redirect := "\nhosts: [shop.test], path: /go, redirect: 'http://other.test/admin'"

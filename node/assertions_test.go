@@ -121,6 +121,7 @@ func TestAssertionsOnAStagedGeneration(t *testing.T) {
 
 		{"{url: 'https://shop.test/admin', status: 401}", ""},
 		{"{url: 'https://shop.test/admin', headers: {X-API-Key: {file: key}}}", ""},
+		{"{url: 'https://shop.test/wiki', status: 401}", ""},
 		{"https://shop.test/office", "got 403"},
 		{"{url: 'https://shop.test/office', client: 10.0.0.7}", ""},
 		{"{url: 'https://shop.test/office', headers: {X-Forwarded-For: 10.0.0.7}}", "got 403"},
@@ -131,6 +132,8 @@ func TestAssertionsOnAStagedGeneration(t *testing.T) {
 		{"{url: 'https://shop.test/large', contains: early}", ""},
 		{"{url: 'https://shop.test/large', contains: late}", "another body"},
 		{"{url: 'https://shop.test/large', contains: early, headers: {Accept-Encoding: gzip}}", ""},
+		{"{url: 'https://shop.test/large', contains: early, headers: {Accept-Encoding: br}}", ""},
+		{"{url: 'https://shop.test/large', contains: early, headers: {Accept-Encoding: zstd}}", ""},
 		{"{url: 'https://shop.test/stream', contains: first event}", ""},
 		{"wss://shop.test/live", ""},
 		{"wss://shop.test/", "expected status 101, got 200"},
@@ -145,6 +148,10 @@ server:
     - {hosts: [shop.test], path: /admin, backends: ['%[1]s'], auth: {api_key: {keys_file: keys}}}
     - {hosts: [shop.test], path: /office, backends: ['%[1]s'], ip: {allow: [10.0.0.0/8]}}
     - {hosts: [shop.test], path: /down, backends: ['127.0.0.1:1']}
+    - hosts: [shop.test]
+      path: /wiki
+      backends: ['%[1]s']
+      auth: {oidc: {discovery_url: 'https://127.0.0.1:1/', client_id: a, client_secret_file: key}}
   assertions:
     - https://new.test/
 `, newAssertedApp(t).address)

@@ -30,7 +30,7 @@ type localDiscovery struct {
 	upgrading bool
 	// dockerResponded is closed once Docker has responded or failed.
 	dockerResponded chan struct{}
-	// served holds the assertions of the served config. It is nil until the first is served.
+	// served is the config that the next one's assertions are compared with. It is nil at startup.
 	served *model.Resources
 
 	mu       sync.Mutex // guards the fields below

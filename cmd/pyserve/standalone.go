@@ -140,7 +140,9 @@ func (p *nodeProcess) serveFile(
 	if err := local.apply(ctx, &fleetv1.Release{Revision: revision, Digest: digest[:]}, b, test); err != nil {
 		return err
 	}
-	local.served = &model.Resources{Assertions: resources.Assertions}
+	if local.served = resources; len(resources.Assertions) == 0 {
+		local.served = &model.Resources{} // the routes can be large
+	}
 	logger.Info("serving", "file", file.String(), "listen", local.node.ListenAddress(), "digest", digest.Short())
 	return nil
 }

@@ -22,7 +22,7 @@ import (
 var teamCommands = []string{
 	"apply", "plan", "diff", "rollback", "history", "get config", "get routes", "get backends", "get services", "events",
 	"purge", "service add", "service remove", "service replace", "status", "why", "get failures",
-	"maintenance", "maintenance end",
+	"maintenance", "maintenance end", "test",
 }
 
 // registerTeamFlags adds --team to the teamCommands below cmd.

@@ -6,15 +6,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
 	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 const (
@@ -102,6 +105,7 @@ func (r *Run) Do(ctx context.Context) ([]Result, error) {
 			return nil, err
 		}
 	}
+	r.compareEndpoints(limited, jobs)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
@@ -116,6 +120,30 @@ func (r *Run) Do(ctx context.Context) ([]Result, error) {
 		}
 	}
 	return results, nil
+}
+
+// compareEndpoints repeats a baseline that held on the endpoint that failed, since it may have reached
+// another endpoint of a route that is partly down. A changed route may use an endpoint for the first time.
+func (r *Run) compareEndpoints(ctx context.Context, jobs []*job) {
+	var baselines []*job
+	for _, j := range jobs {
+		failedAlone := j.Failure != "" && j.baseline != nil && !j.baseline.pending()
+		if failedAlone && r.Service == "" && j.Backend != "" && r.isUnchanged(j.Route) {
+			j.baseline = &job{assertion: j.baseline.assertion, member: j.Backend}
+			baselines = append(baselines, j.baseline)
+		}
+	}
+
+	for attempt := range 2 {
+		r.attempt(ctx, attempt, pendingJobs(baselines), true) // no result excuses nothing
+	}
+}
+
+func (r *Run) isUnchanged(route string) bool {
+	before, after := r.Active.Routes[route], r.Config.Routes[route]
+	return before != nil && proto.Equal(before, after) && maps.EqualFunc(
+		maps.Collect(r.Active.PoolsOf(before)), maps.Collect(r.Config.PoolsOf(after)),
+		func(a, b *resourcev1.Pool) bool { return proto.Equal(a, b) })
 }
 
 func (r *Run) jobs() (jobs []*job) {

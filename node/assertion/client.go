@@ -128,7 +128,7 @@ func (c *client) send(
 
 	r, hasSecret := &response{}, slices.ContainsFunc(headers, isSecret)
 	s := &proxy.Synthetic{
-		Client: outsider, Port: uint16(l.BoundPort), LimitGuesses: c.run.GetTeam() != "",
+		Client: outsider, Port: uint16(l.BoundPort), ForTeam: c.run.GetTeam() != "",
 		Service: c.run.GetService(), Member: c.member, OnlyService: c.outcome.MissedService,
 		Admit: func(route string) bool {
 			return c.ownerOf(route) == c.run.GetTeam() || c.run.GetTeam() == "" && !hasSecret

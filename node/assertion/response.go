@@ -13,6 +13,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/andybalholm/brotli"
+	"github.com/klauspost/compress/zstd"
+
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -61,6 +64,16 @@ func search(body io.Reader, encoding, want string) (found bool, err error) {
 		if body, err = gzip.NewReader(body); err != nil {
 			return false, err
 		}
+	case "br":
+		body = brotli.NewReader(body)
+	case "zstd":
+		// RFC 9659 limits the window to 8 MiB.
+		decoder, err := zstd.NewReader(body, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(8<<20))
+		if err != nil {
+			return false, err
+		}
+		defer decoder.Close()
+		body = decoder
 	default:
 		return false, fmt.Errorf("unsupported Content-Encoding %.20q", encoding)
 	}

@@ -22,6 +22,8 @@ type Context struct {
 	Target  Target
 	// Call reports whether the request is a gRPC, gRPC-Web or Connect call.
 	Call bool
+	// Synthetic reports whether the request is an assertion, whose response no client gets.
+	Synthetic bool
 
 	// User is the authenticated user, for the access log.
 	User string

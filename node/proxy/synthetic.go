@@ -32,10 +32,11 @@ type Synthetic struct {
 	ServerName string
 	// Admit reports whether the request may use the named route. The name is empty if there is none.
 	Admit func(route string) bool
-	// LimitGuesses makes rejected credentials count toward the route's rate limit.
-	LimitGuesses bool
-	// Service, if set, is the address of the backend to use in routes that have it, and Member
-	// optionally selects its endpoint. With OnlyService, no other backend gets the request.
+	// ForTeam makes rejected credentials count toward the route's rate limit, and omits the causes of
+	// failures in filters, which may be the cluster's.
+	ForTeam bool
+	// Service and Member, if set, are the addresses of the backend and the endpoint to use in routes that
+	// have them. With OnlyService, no other backend gets the request.
 	Service, Member string
 	OnlyService     bool
 	// Receive is called with the response, whose header is in wire format. It need not read the body.
@@ -73,11 +74,14 @@ func (p *Proxy) Send(ctx context.Context, table *Table, s *Synthetic) SyntheticR
 	x.begin()
 	defer x.ctx.Reset()
 	defer x.backend.release()
-	x.table, x.synthetic = &untraced, true
+	x.table, x.synthetic, x.ctx.Synthetic = &untraced, true, true
 
 	f := c.serve()
 	if f != nil && c.result.Err == nil {
 		c.result.Err = describeSynthetic(f)
+		if s.ForTeam && x.backend.attempt.backend == nil {
+			c.result.Err = describeSynthetic(&Failure{Message: f.Message})
+		}
 		x.fail(f)
 	}
 	x.backend.finish(f)
@@ -203,16 +207,24 @@ func (c *syntheticConn) admit() error {
 	return nil
 }
 
-// findService returns the route's backend for c.Service, with its pool and split part, or nil.
+// findService returns the route's backend for c.Service or else c.Member, with its pool and split part, or nil.
 func (c *syntheticConn) findService() (int, *upstream.Pool, *upstream.Backend) {
 	for part, pool := range c.x.route.EachPool {
 		for _, m := range pool.Members() {
-			if m.Backend.Address() == c.Service {
+			if m.Backend.Address() == c.Service || c.Service == "" && c.memberOf(m.Backend) != nil {
 				return part, pool, m.Backend
 			}
 		}
 	}
 	return 0, nil, nil
+}
+
+// memberOf returns b's endpoint for c.Member, or nil.
+func (c *syntheticConn) memberOf(b *upstream.Backend) *upstream.Backend {
+	if b.Endpoint() == c.Member {
+		return b
+	}
+	return b.EndpointAt(c.Member)
 }
 
 // filterRequest is like [Exchange.filterRequest], except for rate limits.
@@ -223,7 +235,7 @@ func (c *syntheticConn) filterRequest() (_ *Failure, ended bool) {
 		var r *filter.Response
 		if l, ok := f.filter.(filter.Limiter); !ok {
 			r = f.filter.FilterRequest(&x.ctx)
-		} else if c.LimitGuesses && c.hasCredentials() {
+		} else if c.ForTeam && c.hasCredentials() {
 			limit, r = l, l.CheckGuess(&x.ctx)
 		}
 		if x.sleepFailure != nil {
@@ -260,7 +272,7 @@ func (c *syntheticConn) forward(pool *upstream.Pool, service *upstream.Backend) 
 		return fw.send()
 	}
 
-	member := service.EndpointAt(c.Member)
+	member := c.memberOf(service)
 	if member == nil {
 		return &Failure{Class: ClassOurs, Status: http.StatusServiceUnavailable,
 			Message: "This node does not know the member " + c.Member}

@@ -3,6 +3,7 @@ package auth
 import (
 	"bytes"
 	"cmp"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -136,6 +137,10 @@ func (o *OIDC) IsAnonymous(c *filter.Context) bool {
 // FilterRequest admits a request with a session, and otherwise starts, completes or ends a login.
 func (o *OIDC) FilterRequest(c *filter.Context) *filter.Response {
 	key := o.set.sessionKey.Load()
+	if key == nil && c.Synthetic { // a plan does not create the cluster's first key
+		key = new(sessionKey)
+		rand.Read(key[:]) // never fails
+	}
 	if key == nil {
 		return c.Reject(http.StatusServiceUnavailable, "Logins are not available yet.",
 			errors.New("this node has not received the session key from a control node"))
