@@ -31,6 +31,8 @@ type OwnNode struct {
 	KeyHash []byte
 	// Removed is set if its identity file is missing, which is how an operator undoes a revocation.
 	Removed bool
+	// Revoked is set if the node has recorded a revocation, which a new store does not know.
+	Revoked bool
 }
 
 // OwnNodeToken returns a join token with which the node can enroll. If the node has lost its key, the old
@@ -42,13 +44,13 @@ func (c *Control) OwnNodeToken(ctx context.Context, n OwnNode) (string, error) {
 
 	record, registered := c.store.Node(n.Name)
 	anchor, entries := c.store.Audit()
-	history := historyOf(n.Name, entries)
+	history := historyOf(n.Name, anchor, entries)
 	replace := registered && !bytes.Equal(record.KeyHash[:], n.KeyHash)
 	switch {
-	case replace && (n.KeyHash != nil || history.enrollments > 1 || c.fleet.Connected(n.Name)):
+	case replace && (n.KeyHash != nil || history.mayBeTaken() || c.fleet.Connected(n.Name)):
 		return "", ErrOwnNameTaken
-	case !registered && !n.Removed && (history.revoked || !history.own && anchor.Sequence > 0):
-		return "", ErrOwnNodeRevoked // a truncated trail may have lost the revocation
+	case !registered && !n.Removed && (n.Revoked || history.revoked || history.truncated):
+		return "", ErrOwnNodeRevoked
 	}
 
 	if history != (nodeHistory{own: true}) { // a retry adds no entry
@@ -75,9 +77,13 @@ type nodeHistory struct {
 	own         bool // the trail has such an entry
 	enrollments int  // the first is the own node's
 	revoked     bool
+	truncated   bool // the trail may have lost an enrollment or a revocation
 }
 
-func historyOf(name string, entries []audit.Entry) (h nodeHistory) {
+// mayBeTaken reports whether another process may have enrolled under the name.
+func (h nodeHistory) mayBeTaken() bool { return h.enrollments > 1 || h.truncated }
+
+func historyOf(name string, anchor audit.Anchor, entries []audit.Entry) (h nodeHistory) {
 	subject := "node " + strconv.Quote(name)
 	for _, e := range slices.Backward(entries) {
 		switch what, _ := e.Certificate(); {
@@ -91,5 +97,7 @@ func historyOf(name string, entries []audit.Entry) (h nodeHistory) {
 			h.revoked = true
 		}
 	}
+
+	h.truncated = anchor.Sequence > 0
 	return h
 }

@@ -35,6 +35,7 @@ func TestOwnNodeToken(t *testing.T) {
 		}
 		corrupt, removed := OwnNode{Name: "n1"}, OwnNode{Name: "n1", Removed: true}
 
+		request(OwnNode{Name: "n1", Revoked: true}, ErrOwnNodeRevoked)
 		enroll(request(OwnNode{Name: "n1", KeyHash: []byte("unknown to a new store")}, nil))
 		enroll(request(corrupt, nil))
 		intact := OwnNode{Name: "n1", KeyHash: enroll(request(removed, nil))}
@@ -59,4 +60,20 @@ func TestOwnNodeToken(t *testing.T) {
 		join(t, c, &fleettest.Node{Name: "n2"})
 		request(OwnNode{Name: "n2", Removed: true}, ErrOwnNameTaken)
 	})
+}
+
+func TestTruncatedTrailMayHideAnEnrollment(t *testing.T) {
+	own := audit.Entry{Actor: "n1", Method: ownNodeMethod, Outcome: audit.Done}
+	enroll := audit.Entry{Actor: "n1", Method: "Enroll", Outcome: audit.Done}
+	truncated := audit.Anchor{Sequence: 1}
+
+	if !historyOf("n1", truncated, []audit.Entry{enroll}).mayBeTaken() {
+		t.Error("an enrollment of unknown origin counts as the own node's")
+	}
+	if historyOf("n1", truncated, []audit.Entry{own, enroll}).mayBeTaken() {
+		t.Error("the own node's enrollment counts as another process's")
+	}
+	if historyOf("n1", audit.Anchor{}, []audit.Entry{enroll}).mayBeTaken() {
+		t.Error("the only enrollment of a complete trail counts as another process's")
+	}
 }

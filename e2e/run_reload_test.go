@@ -199,5 +199,48 @@ func TestReloadAndFlagsOfARelease(t *testing.T) {
 		m.runReload().expect(t, 0, "unchanged")
 		m.isProtected()
 		m.stop(t)
+
+		m.remove("data/from.yaml")
+		m.remove("data/self-signed")
+		m.start(flags...)
+		m.runReload().expect(t, 0, "unchanged")
+		m.isProtected()
+		m.stop(t)
 	})
+}
+
+func TestRunKeepsAnApplyAfterFailedFlags(t *testing.T) {
+	t.Parallel()
+	m := newRunDir(t)
+	flags := []string{"--from", ":8080", "--to", "127.0.0.1:1"}
+	m.start(flags...)
+	m.protect(programs.pyservectl)
+	m.stop(t)
+
+	taken, release := hold(t)
+	defer release()
+	m.start(append(flags, "--from", taken, "--to", "127.0.0.1:2")...)
+	statusIn(t, m.dir, 1, "problem (config_file)", "in use")
+	m.stop(t)
+
+	m.start(flags...)
+	statusIn(t, m.dir, 0, "revision 2", "to discard the later changes")
+	m.isProtected()
+	m.stop(t)
+}
+
+func TestRunReportsARenewalAfterAnApply(t *testing.T) {
+	t.Parallel()
+	m := newRunDir(t)
+	m.start("--from", "localhost:8443", "--to", "127.0.0.1:1")
+	m.write("own.yaml", strings.Replace(string(m.read("data/from.yaml")), "127.0.0.1:1", "127.0.0.1:2", 1))
+	ctlIn(t, m.dir, "apply", "--yes", "own.yaml").must(t, 0)
+	statusIn(t, m.dir, 0, "revision 2", "to discard the later changes")
+
+	m.remove("data/self-signed") // as if the certificate were due
+	m.runReload().expect(t, 0, "unchanged")
+	statusIn(t, m.dir, 0, "apply your own config file again")
+	ctlIn(t, m.dir, "apply", "--yes", "own.yaml").must(t, 0)
+	statusIn(t, m.dir, 0, "revision 3", "to discard the later changes")
+	m.stop(t)
 }

@@ -8,10 +8,12 @@ import (
 	"encoding/pem"
 	"io/fs"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -135,6 +137,114 @@ func TestRunDoesNotUndoARevocation(t *testing.T) {
 	m.start("config.yaml")
 	m.reloads("two")
 	m.stop(t)
+}
+
+func TestRunStaysRevoked(t *testing.T) {
+	t.Parallel()
+	testenv.Long(t, "each start with a revoked node waits for the config file's result")
+	for name, harm := range map[string]func(*runDir){
+		"new store": func(m *runDir) { m.remove("data/control/store") },
+		"other default name": func(m *runDir) {
+			m.write(runIdentity, "")
+			m.flags = m.flags[:slices.Index(m.flags, "--name")]
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := stoppedRun(t)
+			m.start("config.yaml")
+			ctlIn(t, m.dir, "node", "revoke", "web1").must(t, 0)
+			m.stop(t)
+
+			harm(m)
+			m.start("config.yaml")
+			m.logs(t, "the node was revoked")
+			m.logs(t, "cannot apply the config yet")
+			m.stop(t)
+
+			m.remove(runIdentity)
+			m.start("config.yaml")
+			m.reloads("two")
+			statusIn(t, m.dir, 0, "web1", "converged")
+			m.stop(t)
+
+			m.remove("data/control/store") // the remedy has cleared the mark
+			m.start("config.yaml")
+			m.reloads("three")
+			m.stop(t)
+		})
+	}
+}
+
+func TestRunOpensNoRouteWithoutARecord(t *testing.T) {
+	t.Parallel()
+	m := stoppedRun(t)
+	m.start("config.yaml")
+	m.protect(programs.pyservectl)
+	ctlIn(t, m.dir, "backup", "backup").must(t, 0)
+	m.stop(t)
+	restart := func() {
+		t.Helper()
+		m.start("config.yaml")
+		m.prints("notice (config_file): config.yaml differs from revision 3")
+		m.isProtected()
+		m.stop(t)
+	}
+
+	m.write("data/control/last-attempt.json", "")
+	restart()
+
+	m.remove("data/control/last-attempt.json")
+	m.remove("data/control/store")
+	m.start("config.yaml")
+	statusIn(t, m.dir, 1, "opens route")
+	ctlIn(t, m.dir, "restore", "--yes", "backup").must(t, 0)
+	statusIn(t, m.dir, 0, "converged")
+	m.stop(t)
+	restart()
+
+	m.start("config.yaml")
+	m.reloads("two")
+	m.stop(t)
+}
+
+func TestReloadOpensNoRouteAfterDataLoss(t *testing.T) {
+	t.Parallel()
+	for _, store := range []string{"new", "old"} {
+		t.Run(store, func(t *testing.T) {
+			t.Parallel()
+			m := newRunDir(t)
+			flags := []string{"--from", ":8080", "--to", newBackend(t, "a").address()}
+			control, saved := filepath.Join(m.dir, "data/control"), filepath.Join(m.dir, "saved")
+			m.start(flags...)
+			m.stop(t)
+			if err := os.Rename(control, saved); err != nil {
+				t.Fatal(err)
+			}
+			if err := os.CopyFS(control, os.DirFS(saved)); err != nil {
+				t.Fatal(err)
+			}
+			m.start(flags...)
+			m.protect(programs.pyservectl)
+			m.stop(t)
+
+			m.remove("data/control")
+			if store == "old" {
+				if err := os.Rename(saved, control); err != nil {
+					t.Fatal(err)
+				}
+			}
+			m.start(flags...)
+			m.signal(t, syscall.SIGHUP)
+			m.runReload("--detach").expect(t, 2, "opens route", "pyserve reload --yes")
+			m.isProtected()
+			m.runReload("--detach", "--yes").must(t, 0)
+			if got := probe(m.listen, "/"); got != http.StatusOK {
+				t.Errorf("status after --yes = %d, want 200", got)
+			}
+			m.stop(t)
+		})
+	}
 }
 
 func TestRunServesWhileAControlPortIsTaken(t *testing.T) {

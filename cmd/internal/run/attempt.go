@@ -22,8 +22,18 @@ type attempt struct {
 	// Transient is set if the error is due to the machine or to an unreachable backend.
 	Transient bool `json:"transient,omitempty"`
 	// Flags is the [quickconfig.Fingerprint] of the config, or "" for a config file.
-	Flags string    `json:"flags,omitempty"`
-	Time  time.Time `json:"time,omitzero"`
+	Flags string `json:"flags,omitempty"`
+	// PreviousFlags is the result of appliedFlags before this attempt.
+	PreviousFlags string    `json:"previous_flags,omitempty"`
+	Time          time.Time `json:"time,omitzero"`
+}
+
+// appliedFlags returns the fingerprint of the latest attempt that has succeeded.
+func (a attempt) appliedFlags() string {
+	if a.Error != "" {
+		return a.PreviousFlags
+	}
+	return a.Flags
 }
 
 // failing reports whether the attempt has failed, and no later revision has superseded it.
@@ -38,13 +48,16 @@ type activeConfig struct {
 
 // needsApply reports whether next is attempted, at startup or on a reload.
 func needsApply(last, next attempt, active activeConfig, reload bool) bool {
+	superseded := next.Flags != "" && next.Flags != active.flags
 	switch {
 	case active.revision == 0:
 		return true
+	case superseded && next.Flags == last.appliedFlags():
+		return false // only changed flags undo a later apply
 	case last.failing(active.revision) && (reload || last.Transient):
 		return true
-	case next.Flags != "" && next.Flags == last.Flags && next.Flags != active.flags:
-		return false // only changed flags undo a later apply
+	case superseded && next.Flags == last.Flags:
+		return false
 	}
 	return reload || next.Digest != last.Digest
 }

@@ -120,13 +120,14 @@ func (f *configFile) readLastAttempt() {
 	if err != nil {
 		f.logger.Warn("ignoring the record of the last attempt", "file", attemptFile, "error", err)
 	}
-	if last.Time.IsZero() {
-		last.Flags = f.previousFlags
-	}
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last = last
+	if last.Time.IsZero() && last.Flags == "" && f.previousFlags != "" { // release 0.4.0 records no flags
+		last.Flags = f.previousFlags
+		f.record(last)
+	}
 }
 
 // load reads and validates the config, after generating it if there is no file.
@@ -150,8 +151,11 @@ func (f *configFile) load() (*configsource.Config, error) {
 	return c, err
 }
 
+// newAttempt returns the attempt that follows the last one. The caller holds mu.
 func (f *configFile) newAttempt(c *configsource.Config) attempt {
-	a := attempt{Digest: c.Digest(), Time: time.Now().UTC().Truncate(time.Second)}
+	a := attempt{
+		Digest: c.Digest(), PreviousFlags: f.last.appliedFlags(), Time: time.Now().UTC().Truncate(time.Second),
+	}
 	if f.isGenerated() {
 		a.Flags = quickconfig.Fingerprint(c.Data)
 	}
@@ -175,8 +179,8 @@ func activeOf(c *control.Control) activeConfig {
 func (f *configFile) update(ctx context.Context, c *control.Control, r *request, settle func()) error {
 	active := activeOf(c)
 	loaded, err := f.load()
-	if err == nil && r.startup && active.revision == 0 {
-		err = f.checkOpenings(loaded)
+	if err == nil && !r.Yes {
+		err = f.checkStore(loaded, active.revision)
 	}
 	if err != nil {
 		// This is not an attempt: restoring the file must not undo a rollback.
@@ -190,15 +194,31 @@ func (f *configFile) update(ctx context.Context, c *control.Control, r *request,
 	}
 
 	f.mu.Lock()
-	last := f.last
+	last, next := f.last, f.newAttempt(loaded)
 	f.mu.Unlock()
-	next := f.newAttempt(loaded)
+
+	// Without a record, an unchanged config looks like a changed one. Only the reload of a file is explicit.
+	unrecorded := last.Digest == "" && last.Flags == "" && active.revision > 0
+	if unrecorded && !r.Yes && (r.startup || f.isGenerated()) {
+		if err := f.checkOpenings(loaded); err != nil {
+			f.logger.Warn("config not applied, since there is no record of the last attempt", "reason", err)
+			f.setFailure(c, attempt{})
+			r.respond(fmt.Errorf("%w; to apply it, run %s --yes", err, f.reloadCommand()))
+			return nil
+		}
+	}
+
 	if needsApply(last, next, active, !r.startup) {
 		a := &application{file: f, control: c, request: r, config: loaded, attempt: next, settle: settle}
 		return a.run(ctx)
 	}
 
-	if last.failing(active.revision) {
+	if f.isGenerated() && next.Flags != last.Flags && next.Flags == last.appliedFlags() {
+		// The flags of the failed attempt are no longer in use.
+		f.mu.Lock()
+		f.record(next)
+		f.mu.Unlock()
+	} else if last.failing(active.revision) {
 		when := "an earlier attempt"
 		if !last.Time.IsZero() {
 			when = "the attempt at " + last.Time.Format(time.RFC3339)
@@ -219,8 +239,21 @@ func (f *configFile) update(ctx context.Context, c *control.Control, r *request,
 	return nil
 }
 
-// checkOpenings returns an error if the config admits requests that the node rejects. After the loss of the
-// store, only the node has the access rules of a later apply.
+// checkStore returns an error if the store is new or behind the node, and the config opens a route. In that
+// case, only the node has the access rules of a later apply.
+func (f *configFile) checkStore(c *configsource.Config, active uint64) error {
+	release, _ := f.node.Agent.Served()
+	if release.GetRevision() <= active {
+		return nil
+	}
+	if err := f.checkOpenings(c); err != nil {
+		return fmt.Errorf("the store is new or older than the node's config, and %w; "+
+			"restore a backup, or run %s --yes", err, f.reloadCommand())
+	}
+	return nil
+}
+
+// checkOpenings returns an error if the config admits requests that the node rejects.
 func (f *configFile) checkOpenings(c *configsource.Config) error {
 	_, served := f.node.Agent.Served()
 	if served == nil {
@@ -232,8 +265,7 @@ func (f *configFile) checkOpenings(c *configsource.Config) error {
 	}
 
 	for _, opening := range bundle.Openings(served, next) {
-		return fmt.Errorf("the store is new, and the config opens route %s (%s); restore a backup, or run %s",
-			opening.Route, opening.Reason, f.reloadCommand())
+		return fmt.Errorf("the config opens route %s (%s)", opening.Route, opening.Reason)
 	}
 	return nil
 }

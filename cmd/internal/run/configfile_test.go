@@ -33,6 +33,7 @@ func TestNeedsApply(t *testing.T) {
 	flags := attempt{Digest: "a", Flags: "f"}
 	renewed := attempt{Digest: "b", Flags: "f"}
 	flagsRefused := attempt{Digest: "a", Flags: "f", Error: "harm", Revision: 2}
+	otherFailed := attempt{Digest: "b", Flags: "g", PreviousFlags: "f", Error: "in use", Revision: 2, Transient: true}
 	second, third := activeConfig{revision: 2}, activeConfig{revision: 3}
 
 	for _, c := range []struct {
@@ -53,6 +54,8 @@ func TestNeedsApply(t *testing.T) {
 		{"changed flags after an apply", flags, attempt{Digest: "b", Flags: "g"}, third, true, true},
 		{"refused flags", flagsRefused, flags, second, false, true},
 		{"refused flags, then an apply", flagsRefused, flags, third, false, false},
+		{"original flags after failed ones", otherFailed, flags, second, false, false},
+		{"failed flags again", otherFailed, attempt{Digest: "b", Flags: "g"}, second, true, true},
 		{"flags after a file", attempt{Digest: "b"}, flags, third, true, true},
 	} {
 		if got := needsApply(c.last, c.next, c.active, false); got != c.start {

@@ -7,12 +7,61 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
+	"github.com/pyserve/pyserve/config/datafile"
 	"github.com/pyserve/pyserve/control"
+	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/node/agent"
 )
+
+// Files in the node's directory, which outlast the loss of its identity and of the store.
+const (
+	nameFile    = "name"
+	revokedFile = "revoked"
+)
+
+// storedName returns the node's name at the last start, or "" if it is unknown.
+func (p *Process) storedName() string {
+	data, err := os.ReadFile(filepath.Join(p.options.NodeDir(), nameFile))
+	name := strings.TrimSpace(string(data))
+	if err != nil || identity.CheckName(name) != nil {
+		return ""
+	}
+	return name
+}
+
+func (p *Process) storeName() {
+	if p.storedName() == p.options.Name {
+		return
+	}
+	path := filepath.Join(p.options.NodeDir(), nameFile)
+	if err := datafile.WriteFile(path, []byte(p.options.Name+"\n")); err != nil {
+		p.logger.Warn("cannot store the node's name", "error", err)
+	}
+}
+
+func (p *Process) isRevoked() bool {
+	_, err := os.Stat(filepath.Join(p.options.NodeDir(), revokedFile))
+	return err == nil
+}
+
+// setRevoked creates or removes the mark that keeps a new store from enrolling a revoked node.
+func (p *Process) setRevoked(revoked bool) {
+	var err error
+	switch path := filepath.Join(p.options.NodeDir(), revokedFile); {
+	case revoked == p.isRevoked():
+	case revoked:
+		err = datafile.WriteFile(path, nil)
+	default:
+		err = os.Remove(path)
+	}
+	if err != nil {
+		p.logger.Warn("cannot update the node's revocation mark", "error", err)
+	}
+}
 
 // listenError is a failure to open a socket of the control node.
 type listenError struct{ error }
@@ -40,16 +89,18 @@ func (p *Process) joinToken(ctx context.Context, keyHash []byte) (string, error)
 		}
 	}
 
-	name, identity := p.options.Name, shellPath(filepath.Join(p.options.NodeDir(), agent.IdentityFile))
+	name, file := p.options.Name, shellPath(filepath.Join(p.options.NodeDir(), agent.IdentityFile))
 	token, err := c.OwnNodeToken(ctx, control.OwnNode{
-		Name: name, KeyHash: keyHash, Removed: keyHash == nil && p.identityRemoved,
+		Name: name, KeyHash: keyHash, Removed: keyHash == nil && p.identityRemoved, Revoked: p.isRevoked(),
 	})
 	switch {
 	case errors.Is(err, control.ErrOwnNodeRevoked):
-		return "", fmt.Errorf("%w; to enroll it again, remove %s and restart pyserve run", err, identity)
+		p.setRevoked(true)
+		return "", fmt.Errorf("%w; to enroll it again, remove %s and restart pyserve run", err, file)
 	case errors.Is(err, control.ErrOwnNameTaken):
+		p.setRevoked(true)
 		return "", fmt.Errorf("%w; remove %s and restart pyserve run, either with another --name or after "+
-			"pyservectl node revoke %s", err, identity, name)
+			"pyservectl node revoke %s", err, file, name)
 	}
 	return token, err
 }

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -131,6 +132,7 @@ func Start(ctx context.Context, o Options) (*Process, error) {
 		return nil, err
 	}
 	p.file.node = p.node
+	p.storeName()
 
 	l, err := listenForReloads(o.NodeDir())
 	if err != nil {
@@ -151,7 +153,16 @@ func (p *Process) Stop(ctx context.Context) error {
 }
 
 // Reload applies the config file in the background.
-func (p *Process) Reload() { p.file.reload() }
+func (p *Process) Reload() {
+	p.warnIfUnavailable()
+	p.file.reload()
+}
+
+func (p *Process) warnIfUnavailable() {
+	if err := p.unavailable(); err != nil {
+		p.logger.Warn("cannot apply the config yet; any changes to it are pending", "reason", err)
+	}
+}
 
 // Listeners returns the control node's sockets by flag name, for a handover.
 func (p *Process) Listeners() map[string]net.Listener {
@@ -172,6 +183,7 @@ func (p *Process) start(ctx context.Context) (err error) {
 		o.Name = cmp.Or(o.Name, id.Name) // a container's host name changes
 		isNew = o.Name != id.Name && !control.HasCluster(o.ControlDir())
 	} else if p.identityRemoved || errors.Is(err, agent.ErrCorrupt) {
+		o.Name = cmp.Or(o.Name, p.storedName())
 		_, err := agent.DegradedIdentity(o.NodeDir(), o.Name)
 		isNew = err != nil
 	}
@@ -302,12 +314,13 @@ func (p *Process) runControl(ctx, stopping context.Context) (err error) {
 		defer cancel()
 		defer context.AfterFunc(stopping, cancel)() // a draining node's refusal must not count as the last attempt
 		// A config must be prepared by the node before it is stored.
-		for p.node.Agent.Control() == "" {
-			if backoff.Sleep(ctx, pollInterval) != nil {
-				return
-			}
+		if p.awaitConnection(ctx) != nil {
+			return
 		}
+
+		p.setRevoked(false)
 		p.file.run(ctx, c.Control, func(err error) { p.checkServing(ctx, c, err) })
+		p.setRevoked(!c.Nodes.Registered(p.options.Name)) // the node may not have noticed yet
 	})
 	select {
 	case <-ctx.Done():
@@ -315,6 +328,20 @@ func (p *Process) runControl(ctx, stopping context.Context) (err error) {
 	}
 	p.control.Store(nil)
 	return errors.Join(err, c.Shutdown())
+}
+
+// awaitConnection waits until the node is connected to a control node, and warns once if that is delayed.
+func (p *Process) awaitConnection(ctx context.Context) error {
+	warn := sync.OnceFunc(p.warnIfUnavailable)
+	for began := time.Now(); p.node.Agent.Control() == ""; {
+		if time.Since(began) > applyWait {
+			warn()
+		}
+		if err := backoff.Sleep(ctx, pollInterval); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkServing waits for the node to serve, and fails the process if it will not. fileErr is the reason why the

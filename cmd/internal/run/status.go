@@ -1,6 +1,7 @@
 package run
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -10,7 +11,9 @@ import (
 	"github.com/pyserve/pyserve/cluster/backoff"
 	"github.com/pyserve/pyserve/cmd/internal/configsource"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 const (
@@ -132,9 +135,24 @@ func (f *configFile) describeDifference(c *control.Control, config *configsource
 		return fmt.Sprintf("cannot compare %s with revision %d: %v", source, revision, err)
 	case equal:
 		return ""
+	case f.isGenerated() && hasOldCertificate(c, diff.GetChanges()):
+		return fmt.Sprintf("revision %d differs from the config of --from and --to, and lacks the renewed "+
+			"self-signed certificate; to serve it, apply your own config file again", revision)
 	case f.isGenerated():
-		return fmt.Sprintf("the config of --from and --to differs from revision %d; to apply it, run pyservectl apply %s",
-			revision, shellPath(source))
+		return fmt.Sprintf("the config of --from and --to differs from revision %d; to discard the later changes, "+
+			"including any access rules, run pyservectl apply %s", revision, shellPath(source))
 	}
 	return fmt.Sprintf("%s differs from revision %d; to apply it, run %s", source, revision, f.reloadCommand())
+}
+
+// hasOldCertificate reports whether the active config uses a self-signed certificate of --from, and the changes
+// replace a certificate.
+func hasOldCertificate(c *control.Control, changes []*operatorv1.Change) bool {
+	document, _, _, _ := c.Revisions.Document(0) // Diff has read the revision
+	if !bytes.Contains(document, []byte("self-signed/")) {
+		return false
+	}
+	return slices.ContainsFunc(changes, func(change *operatorv1.Change) bool {
+		return change.GetKind() == string(model.KindCertificate)
+	})
 }
