@@ -236,7 +236,7 @@ func TestReloadOpensNoRouteAfterDataLoss(t *testing.T) {
 			}
 			m.start(flags...)
 			m.signal(t, syscall.SIGHUP)
-			m.runReload("--detach").expect(t, 2, "opens route", "pyserve reload --yes")
+			m.runReload("--detach").expect(t, 1, "opens route", "pyserve reload --yes")
 			m.isProtected()
 			m.runReload("--detach", "--yes").must(t, 0)
 			if got := probe(m.listen, "/"); got != http.StatusOK {

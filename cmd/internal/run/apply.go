@@ -64,8 +64,7 @@ func (a *application) run(ctx context.Context) error {
 	a.attempt.Revision, a.attempt.Transient = activeOf(a.control).revision, true
 	a.fail(err, "retry", a.file.reloadCommand())
 	if errors.Is(err, upload.ErrRefused) {
-		fmt.Fprintln(a.request.stderr, "refused:", err)
-		a.request.respond(report.ErrNegative)
+		a.request.refuse(err)
 	}
 	a.request.respond(err)
 	return err

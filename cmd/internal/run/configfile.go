@@ -65,6 +65,12 @@ func (r *request) respond(err error) {
 	}
 }
 
+// refuse prints the reason, and responds with the exit code of a refused apply.
+func (r *request) refuse(reason error) {
+	fmt.Fprintln(r.stderr, "refused:", reason)
+	r.respond(report.ErrNegative)
+}
+
 func newConfigFile(o Options, logger *slog.Logger) *configFile {
 	f := &configFile{options: o, logger: logger, signals: make(chan struct{}, 1), requests: make(chan *request)}
 	if !o.Config.IsSet() {
@@ -180,7 +186,11 @@ func (f *configFile) update(ctx context.Context, c *control.Control, r *request,
 	active := activeOf(c)
 	loaded, err := f.load()
 	if err == nil && !r.Yes {
-		err = f.checkStore(loaded, active.revision)
+		if err = f.checkStore(loaded, active.revision); err != nil {
+			f.fail(c, attempt{Revision: active.revision}, err)
+			r.refuse(err)
+			return err
+		}
 	}
 	if err != nil {
 		// This is not an attempt: restoring the file must not undo a rollback.
@@ -203,7 +213,7 @@ func (f *configFile) update(ctx context.Context, c *control.Control, r *request,
 		if err := f.checkOpenings(loaded); err != nil {
 			f.logger.Warn("config not applied, since there is no record of the last attempt", "reason", err)
 			f.setFailure(c, attempt{})
-			r.respond(fmt.Errorf("%w; to apply it, run %s --yes", err, f.reloadCommand()))
+			r.refuse(fmt.Errorf("%w; to apply it, run %s --yes", err, f.reloadCommand()))
 			return nil
 		}
 	}
