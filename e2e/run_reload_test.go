@@ -212,14 +212,14 @@ func TestReloadAndFlagsOfARelease(t *testing.T) {
 func TestRunKeepsAnApplyAfterFailedFlags(t *testing.T) {
 	t.Parallel()
 	m := newRunDir(t)
-	flags := []string{"--from", ":8080", "--to", "127.0.0.1:1"}
+	flags := []string{"--from", ":8080", "--to", newBackend(t, "a").address()}
 	m.start(flags...)
 	m.protect(programs.pyservectl)
 	m.stop(t)
 
 	taken, release := hold(t)
 	defer release()
-	m.start(append(flags, "--from", taken, "--to", "127.0.0.1:2")...)
+	m.start(append(flags, "--from", taken, "--to", newBackend(t, "b").address())...)
 	statusIn(t, m.dir, 1, "problem (config_file)", "in use")
 	m.stop(t)
 
@@ -232,8 +232,9 @@ func TestRunKeepsAnApplyAfterFailedFlags(t *testing.T) {
 func TestRunReportsARenewalAfterAnApply(t *testing.T) {
 	t.Parallel()
 	m := newRunDir(t)
-	m.start("--from", "localhost:8443", "--to", "127.0.0.1:1")
-	m.write("own.yaml", strings.Replace(string(m.read("data/from.yaml")), "127.0.0.1:1", "127.0.0.1:2", 1))
+	first, second := newBackend(t, "a").address(), newBackend(t, "b").address()
+	m.start("--from", "localhost:8443", "--to", first)
+	m.write("own.yaml", strings.Replace(string(m.read("data/from.yaml")), first, second, 1))
 	ctlIn(t, m.dir, "apply", "--yes", "own.yaml").must(t, 0)
 	statusIn(t, m.dir, 0, "revision 2", "to discard the later changes")
 
