@@ -48,7 +48,7 @@ func TestBackendLimit(t *testing.T) {
 	var b strings.Builder
 	b.WriteString("server:\n  reverse_proxy:\n    - path: /a\n      backends: &all\n")
 	for i := range 1000 {
-		fmt.Fprintf(&b, "        - {port: %d}\n", i+1)
+		fmt.Fprintf(&b, "        - {port: %d}\n", i+1000)
 	}
 	for i := range 500 {
 		fmt.Fprintf(&b, "    - {path: /a%d, backends: *all}\n", i)

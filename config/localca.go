@@ -48,7 +48,8 @@ func (r sslDecoder) localDomains(v value) (domains []string) {
 				quote(host))
 		case strings.Contains(domain, "_"):
 			r.Errorf(item, "%s contains an underscore, which certificates do not allow", quote(host))
-		case isICANN && suffix == domain && !slices.Contains(model.LocalDomains, domain):
+		case suffix == domain && (isICANN || strings.Contains(domain, ".")) &&
+			!slices.Contains(model.LocalDomains, domain):
 			r.Errorf(item, "%s is a public suffix, so the CA could certify other people's sites: "+
 				"use your own domain, such as corp.example.%s", quote(host), domain)
 		default:

@@ -51,6 +51,7 @@ func TestProblemsOfAutomaticCertificates(t *testing.T) {
 		{"", "local_ca: true", "warning: no host needs a certificate from the local CA"},
 		{"a.test", "local_ca: true, acme: {}", "warning: no public names"},
 		{"a.test", "local_ca: {domains: [co.uk]}", "is a public suffix"},
+		{"a.test", "local_ca: {domains: [github.io]}", "is a public suffix"},
 		{"a.test", "local_ca: {domains: [192.0.2.1]}", "is an IP address"},
 		{"example.com", "acme: {replace_files: true}", "warning: has no effect without hosts"},
 	} {

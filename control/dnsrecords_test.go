@@ -27,6 +27,7 @@ type zone struct {
 	records map[string]string // addresses by name and type
 	fail    error
 	changes int
+	emptied bool // www.example.com has had no record after a change
 }
 
 func (z *zone) Present(context.Context, string, string) error { return errors.New("unexpected") }
@@ -46,6 +47,7 @@ func (z *zone) Replace(_ context.Context, name string, family dnsrecords.Family,
 	}
 	z.records[key] = joinAddresses(next.Addresses)
 	z.changes++
+	z.emptied = z.emptied || z.records["www.example.com A"]+z.records["www.example.com AAAA"] == ""
 	return nil
 }
 
@@ -137,6 +139,13 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 
 		report(n1, &fleetv1.Status{PublicAddresses: []string{"192.0.2.1", "2001:db8::1"}, Draining: true})
 		expect("n1 drains", "192.0.2.2", "")
+		z.emptied = false
+		report(n2, &fleetv1.Status{PublicAddresses: []string{"2001:db8::2"}})
+		expect("n2 moves to IPv6", "", "2001:db8::2")
+		if z.emptied {
+			t.Error("the old record was removed before the new one was added")
+		}
+		report(n2, &fleetv1.Status{PublicAddresses: []string{"192.0.2.2"}})
 		report(n1, &fleetv1.Status{PublicAddresses: []string{"192.0.2.1", "2001:db8::1"}})
 		expect("n1 is back", "192.0.2.1, 192.0.2.2", "2001:db8::1")
 

@@ -122,6 +122,30 @@ func TestLocalCertificatesAreRenewedAfterARestart(t *testing.T) {
 	})
 }
 
+func TestLocalCAReplacesNoACMECertificateByMistake(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		c := start(t, optionsFor(t.TempDir()))
+		withACME := func(localCA, more string) Document {
+			return withLocalCA(localCA+", acme: {directory: 'https://127.0.0.1:1/'"+more+"}", "shop.example.com")
+		}
+		mustApply(t, c, withACME("false", ""))
+		if err := c.store.PutEntry(t.Context(), "certificate/shop.example.com", []byte{0}, nil); err != nil {
+			t.Fatal(err)
+		}
+
+		const domain = "{domains: [example.com]}"
+		got, _ := applyConfig(t, c, withACME(domain, ""), nil)
+		if !got.GetPredictedHarm() || !strings.Contains(got.GetReason(), "such as shop.example.com") {
+			t.Errorf("got %v, want a refusal", got)
+		}
+		mustApply(t, c, withACME(domain, ", hosts: [shop.example.com]"))
+		got, _ = applyConfig(t, c, withACME(domain, ""), &operatorv1.ApplyOptions{AcceptHarm: true})
+		if got.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED {
+			t.Errorf("with --yes: got %v", got)
+		}
+	})
+}
+
 func TestNewLocalDomainRequiresARotation(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c, n1 := start(t, optionsFor(t.TempDir())), &fleettest.Node{Name: "n1"}

@@ -48,6 +48,8 @@ type Options struct {
 	// PrepareEndpoints delivers the endpoint lists that a revision needs. Only Rollouts uses it.
 	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string,
 		refusal string, err error)
+	// MovedToLocalCA returns the names whose ACME certificates next replaces. Only Rollouts uses it.
+	MovedToLocalCA func(next *model.Resources) []string
 	// PrepareCertificates delivers the local CA's certificates for a team's or the cluster's change. Only Rollouts
 	// uses it.
 	PrepareCertificates func(ctx context.Context, next *model.Resources, team string, dryRun bool) (warnings []string,

@@ -48,6 +48,7 @@ type Rollouts struct {
 
 	outOfService        *OutOfService
 	prepareEndpoints    func(context.Context, *model.Resources, bool) (warnings []string, refusal string, err error)
+	movedToLocalCA      func(*model.Resources) []string
 	prepareCertificates func(context.Context, *model.Resources, string, bool) (warnings []string, err error)
 }
 
@@ -57,7 +58,7 @@ func NewRollouts(o Options, a *Activator, w *waves.Runner) *Rollouts {
 		store: o.Store, fleet: o.Fleet, ca: o.CA, leadership: o.Leadership, presence: o.Presence, lock: o.Lock,
 		revisions: a.revisions, epochs: a.epochs, outOfService: a.outOfService, activator: a, waves: w,
 		progress: &applyProgress{now: o.Now}, logger: o.Logger, prepareEndpoints: o.PrepareEndpoints, ledger: o.Ledger,
-		prepareCertificates: o.PrepareCertificates,
+		prepareCertificates: o.PrepareCertificates, movedToLocalCA: o.MovedToLocalCA,
 	}
 	r.Watches = &Watches{rollouts: r, options: o, stepping: make(chan struct{}, 1), running: map[string]*runningWatch{}}
 	return r

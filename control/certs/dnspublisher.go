@@ -135,11 +135,17 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 	for _, a := range addresses {
 		next[dnsrecords.FamilyOf(a)] = append(next[dnsrecords.FamilyOf(a)], a)
 	}
+	// New records are added first, since they copy settings such as Cloudflare's proxied from the old ones.
+	families := []dnsrecords.Family{dnsrecords.IPv4, dnsrecords.IPv6}
+	if len(next[dnsrecords.IPv4]) == 0 {
+		slices.Reverse(families)
+	}
+
 	var problems []string
 	upToDate := map[string]bool{}
 	for _, name := range settings.GetNames() {
 		upToDate[name] = true
-		for _, family := range []dnsrecords.Family{dnsrecords.IPv4, dnsrecords.IPv6} {
+		for _, family := range families {
 			set := dnsrecords.Set{Addresses: next[family], TTL: settings.GetTtl().AsDuration()}
 			if err := p.sync(ctx, provider, recordKey{name, family}, set, complete); err != nil {
 				upToDate[name] = false

@@ -94,6 +94,18 @@ func (i *Issuer) PrepareLocal(
 
 const maxLocalWarnings = 5
 
+// MovedToLocalCA returns the names whose ACME certificates the local CA would replace in next.
+func (i *Issuer) MovedToLocalCA(next *model.Resources) []string {
+	active, _ := i.settings()
+	isIssued := func(name string) bool {
+		_, needed := slices.BinarySearch(active.Names, name)
+		return needed && i.o.Store.Entry(acme.CertificatePrefix+name) != nil
+	}
+	return slices.DeleteFunc(next.LocalNames(), func(name string) bool {
+		return !isIssued(name) && !isIssued(model.WildcardOf(name))
+	})
+}
+
 // ownsHost reports whether a route of the team names host. The cluster's owner, "", owns all hosts.
 func ownsHost(r *model.Resources, team, host string) bool {
 	if team == "" {

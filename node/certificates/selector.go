@@ -127,7 +127,8 @@ func (s *Selector) find(hello *tls.ClientHelloInfo, now time.Time) *Certificate 
 		return best.certificate
 	}
 
-	if best.from(s.files.find(host)) || best.from(acme.index.find(host)) || best.from(local.index.find(host)) {
+	if best.from(s.files.find(host)) || best.from(acme.index.find(host)) ||
+		s.IsLocal(host) && best.from(local.index.find(host)) {
 		return best.certificate
 	}
 	if best.certificate != nil {

@@ -25,7 +25,7 @@ func TestPrecedenceOfSources(t *testing.T) {
 		"expired file": ca.IssueUntil(t, now.Add(-time.Hour), "old.example"),
 		"acme":         ca.Issue(t, "both.example", "old.example", "acme.test"),
 		"expired acme": ca.IssueUntil(t, now.Add(-time.Hour), "late.example"),
-		"local":        ca.Issue(t, "a.test", "file.test", "acme.test"),
+		"local":        ca.Issue(t, "a.test", "file.test", "acme.test", "removed.example"),
 		"local IP":     ca.Issue(t, "10.0.0.1"),
 	}
 	issued := func(name string, local bool) Pair { return Pair{pairs[name].ChainPEM, pairs[name].KeyPEM, local} }
@@ -52,6 +52,7 @@ func TestPrecedenceOfSources(t *testing.T) {
 		{replace, "late.example", "", "file"},
 		{Settings{}, "a.test", "", "file"},
 		{local, "a.test", "", "local"},
+		{local, "removed.example", "", "file"},
 		{local, "file.test", "", "file"},
 		{local, "acme.test", "", "acme"},
 		{local, "", "10.0.0.1", "local IP"},

@@ -74,6 +74,10 @@ func (e *Engine) runJob(parent context.Context, name string, need need, settings
 	default:
 		e.expireCheck(name)
 		j.recordFailure(parent, err)
+		// The local CA never stands in for a failed order. The next failure repeats a failed removal.
+		if j.cert != nil && j.cert.message.GetLocal() {
+			_ = j.certEntry.write(parent, nil)
+		}
 	}
 }
 

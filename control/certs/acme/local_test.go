@@ -114,5 +114,10 @@ func TestLocalCADoesNotStandInForAFailedOrder(t *testing.T) {
 		if s := e.States()[1]; s.Name != "b.test" || s.Issued || !s.Failed {
 			t.Errorf("got %+v, want a failed order without a certificate", s)
 		}
+
+		f.reconfigure(e, func(s *Settings) { s.Local, s.Names = nil, []string{"a.test"} })
+		if s := e.States()[0]; s.Name != "a.test" || s.Issued || !s.Failed {
+			t.Errorf("a name that has left the local CA: got %+v, want a failed order without a certificate", s)
+		}
 	})
 }
