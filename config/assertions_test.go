@@ -61,10 +61,12 @@ func TestInvalidAssertions(t *testing.T) {
 		"[{" + url + ", headers: {A: {file: missing}}}]": "cannot be read",
 		"[{url: 'ws://shop.test/app', contains: a}]":     "has no body",
 
-		"[" + strings.Repeat("'http://shop.test/app',", maxAssertions+1) + "]": "too many assertions (limit 200)",
+		"[" + strings.Repeat("'http://shop.test/app',",
+			maxAssertions+1) + "]": "too many assertions (limit 200)",
 	} {
 		resources, problems := parse([]byte(withAssertions(list)), memory(nil), today)
-		if got := joined(problems); resources != nil || !strings.Contains(got, want) || strings.Contains(got, "hunter2") {
+		if got := joined(problems); resources != nil || !strings.Contains(got, want) ||
+			strings.Contains(got, "hunter2") {
 			t.Errorf("%.80s: got %q, want an error with %q", list, got, want)
 		}
 	}

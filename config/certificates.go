@@ -208,8 +208,8 @@ func (r sslDecoder) warnSharedNames(pairs []filePair) {
 	}
 }
 
-// warnHostsWithoutCertificate warns about TLS hosts that will get no certificate. Clients would be served another
-// host's certificate and reject it.
+// warnHostsWithoutCertificate warns about TLS hosts that will get no certificate. Clients would be
+// served another host's certificate and reject it.
 func (r sslDecoder) warnHostsWithoutCertificate(at located, out *model.Resources) {
 	if r.ErrorCount() > 0 {
 		return

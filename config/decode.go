@@ -163,7 +163,10 @@ var serverSection = section[*reader, serverSettings]{
 		{Name: "assertions", Since: 5, Form: "list of assertions", Default: "[]",
 			Doc: "requests that must get the expected response before a config or a deploy takes effect; " +
 				"see [assertions](../guides/assertions.md)",
-			Read: func(r *reader, v value, s *serverSettings) { s.assertions = assertionDecoder{r.fileReader}.list(v) }},
+			Read: func(r *reader, v value,
+				s *serverSettings) {
+				s.assertions = assertionDecoder{r.fileReader}.list(v)
+			}},
 		{Name: "defaults", Form: "route options", Doc: "default options for routes that do not set them",
 			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
 		{Name: "reverse_proxy", Form: "list of routes", Default: "[]", Doc: "the routes, which map requests to backends",
@@ -285,7 +288,8 @@ func (r *reader) addListeners(d *documentSettings, out *model.Resources) (certif
 	if out.Listener.Http3 = d.server.http3.Value; out.Listener.Http3 {
 		out.Listener.Http3Port = d.server.httpsPort.Value
 	}
-	listenerDecoder{r.Reader}.addListeners(&d.server, out, out.Certificates[model.CertificateName] != nil || d.ssl.Value.isAutomatic())
+	listenerDecoder{r.Reader}.addListeners(&d.server, out,
+		out.Certificates[model.CertificateName] != nil || d.ssl.Value.isAutomatic())
 	d.ssl.Value.addTLS(out)
 	if listeners := out.Listeners(); len(out.Certificates) > 0 {
 		for _, c := range d.ssl.Value.certificates {

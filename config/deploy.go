@@ -52,7 +52,8 @@ func (r *reader) checkTeamKeys(top value, subject string) {
 		switch key := name.Value; {
 		case key == "server":
 			for name, v := range v.Entries() {
-				allowed := name.Value == "reverse_proxy" || name.Value == "defaults" || name.Value == "assertions"
+				allowed := name.Value == "reverse_proxy" || name.Value == "defaults" ||
+					name.Value == "assertions"
 				if !allowed && serverSection.HasKey(name.Value) {
 					r.Errorf(syntax.PlaceOf(name, v.Step), message, subject)
 				}

@@ -30,9 +30,11 @@ func TestFilesOfOtherPrograms(t *testing.T) {
 		wantProblems(t, document, nil, "1: not a PyServe config: looks like "+is+": "+foreignAdvice(is))
 	}
 	for _, document := range []string{
-		"example.com {\n\treverse_proxy :3000\n}\n", "localhost\nrespond \"hi\"\n", "server {\n  listen 80;\n}\n",
+		"example.com {\n\treverse_proxy :3000\n}\n", "localhost\nrespond \"hi\"\n",
+		"server {\n  listen 80;\n}\n",
 	} {
-		if _, problems := Parse([]byte(document), nil); !strings.Contains(joined(problems), "pyservectl convert") {
+		if _, problems := Parse([]byte(document), nil); !strings.Contains(joined(problems),
+			"pyservectl convert") {
 			t.Errorf("%q: got %q, want a hint at pyservectl convert", document, joined(problems))
 		}
 	}

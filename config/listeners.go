@@ -344,8 +344,11 @@ var sslSection = section[sslDecoder, sslSettings]{
 				s.acme.Take(v, acmeDecoder(r).decode)
 			}},
 		{Name: "local_ca", Since: 5, Form: "true, false or section", Default: "false",
-			Doc:  "certificates for private names from a CA of the cluster; see the [guide](../guides/local-ca.md)",
-			Read: func(r sslDecoder, v value, s *sslSettings) { s.localCA.TakeUnlessOff(r, v, nil, r.localCA) }},
+			Doc: "certificates for private names from a CA of the cluster; see the [guide](../guides/local-ca.md)",
+			Read: func(r sslDecoder, v value,
+				s *sslSettings) {
+				s.localCA.TakeUnlessOff(r, v, nil, r.localCA)
+			}},
 	},
 }
 

@@ -22,7 +22,8 @@ func TestEachHostHasOneIssuer(t *testing.T) {
 	files["./ssl/cert.pem"], files["./ssl/key.pem"] = newAuthority(t).pairFor("a.test", "*.b.test")
 	const privateACME = "acme: {directory: 'https://ca.internal/dir', hosts: [b.test]}"
 	for _, c := range []struct{ hosts, ssl, local, acme string }{
-		{"NAS.lan, 10.0.0.1, '*.a.test', '[FD00:0::1]'", "local_ca: true", "*.a.test 10.0.0.1 fd00::1 nas.lan", ""},
+		{"NAS.lan, 10.0.0.1, '*.a.test', '[FD00:0::1]'", "local_ca: true",
+			"*.a.test 10.0.0.1 fd00::1 nas.lan", ""},
 		{"a.test, x.b.test, c.test", "local_ca: true, " + certificateFileKeys, "c.test", ""},
 		{"a.test, example.com", "local_ca: true, acme: {}", "a.test", "example.com"},
 		{"a.test, b.test", "local_ca: true, " + privateACME, "a.test", "b.test"},
@@ -42,8 +43,9 @@ func TestEachHostHasOneIssuer(t *testing.T) {
 
 func TestProblemsOfAutomaticCertificates(t *testing.T) {
 	for _, c := range []struct{ hosts, ssl, want string }{
-		{"example.com, nas.lan", "acme: {}", "warning: no certificate covers nas.lan: clients will reject the connection; " +
-			"add one to ssl.certificates, or set ssl.local_ca: true"},
+		{"example.com, nas.lan", "acme: {}",
+			"warning: no certificate covers nas.lan: clients will reject the connection; " +
+				"add one to ssl.certificates, or set ssl.local_ca: true"},
 		{"a.test, example.com", "local_ca: true", "or add its domain to ssl.local_ca.domains"},
 		{"a.test, 192.0.2.1", "local_ca: true", "warning: no certificate covers 192.0.2.1:"},
 		{"a.test, '*.lan'", "local_ca: true", "wildcards for a top-level domain"},
@@ -80,8 +82,10 @@ func TestACMEReplacesTheFilesOfListedHosts(t *testing.T) {
 		r := mustParse(t, document, files)
 
 		all := r.ACMEReplacements()
-		if got := all["a.example.com"]; len(all) != 1 || !got.Due.Equal(want.Due) || !got.Expires.Equal(expires) {
-			t.Errorf("replace_files: %s: got %v for %v, want %v", option, got, slices.Collect(maps.Keys(all)), want)
+		if got := all["a.example.com"]; len(all) != 1 || !got.Due.Equal(want.Due) ||
+			!got.Expires.Equal(expires) {
+			t.Errorf("replace_files: %s: got %v for %v, want %v", option, got,
+				slices.Collect(maps.Keys(all)), want)
 		}
 		if got := len(r.Listener.GetPreferAcme()) > 0; got != want.Due.IsZero() {
 			t.Errorf("replace_files: %s: the listener prefers ACME: %v", option, got)

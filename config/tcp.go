@@ -422,7 +422,9 @@ func (r tcpDecoder) warnCoalescing(t *tcpRoute, certificates []filePair, out *mo
 		}
 	}
 	issued := append(out.ACMENames(), out.LocalNames()...)
-	shared = append(shared, slices.DeleteFunc(issued, func(name string) bool { return !isWildcardHost(name) })...)
+	shared = append(shared, slices.DeleteFunc(issued, func(name string) bool {
+		return !isWildcardHost(name)
+	})...)
 	for _, name := range shared {
 		for _, host := range t.sni.Value {
 			_, parent, _ := strings.Cut(host, ".")

@@ -121,7 +121,8 @@ func (c *Control) assembleDeploy(ledger *traffic.Ledger) {
 	do.PrepareEndpoints, do.Backends = c.Catalog.Prepare, c.Backends.List
 	do.DeployedRoutes = c.Deploys.ChangedRoutes
 	do.MovedToLocalCA = func(next *model.Resources) []string { return c.Issuer.MovedToLocalCA(next) }
-	do.PrepareCertificates = func(ctx context.Context, next *model.Resources, team string, dryRun bool) ([]string, error) {
+	do.PrepareCertificates = func(ctx context.Context, next *model.Resources, team string,
+		dryRun bool) ([]string, error) {
 		return c.Issuer.PrepareLocal(ctx, next, team, dryRun)
 	}
 	c.Rollouts = apply.NewRollouts(do, c.activator, c.Waves)

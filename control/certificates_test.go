@@ -55,7 +55,8 @@ func TestExpiringCertificatesAreReported(t *testing.T) {
 		var later atomic.Int64
 		o := optionsFor(t.TempDir())
 		o.Now = func() time.Time { return time.Now().Add(time.Duration(later.Load())) }
-		c, pair := start(t, o), certtest.New(t).IssueUntil(t, time.Now().Add(6*time.Hour), "a.example", "b.example")
+		c, pair := start(t, o), certtest.New(t).IssueUntil(t, time.Now().Add(6*time.Hour), "a.example",
+			"b.example")
 		join(t, c, &fleettest.Node{Name: "n1"})
 		mustApply(t, c, Document{Data: []byte(withCertificate), Files: map[string][]byte{"a.pem": pair.ChainPEM, "a.key": pair.KeyPEM}})
 		reports := func() (n int) {

@@ -47,7 +47,8 @@ func trustedNames(n *fleettest.Node, ca []byte) string {
 		if !ok || proto.Unmarshal([]byte(value), m) != nil {
 			continue
 		}
-		if _, err := model.ParseLeaf(m.GetChainPem()).Verify(x509.VerifyOptions{Roots: roots, DNSName: name}); err == nil {
+		if _, err := model.ParseLeaf(m.GetChainPem()).Verify(x509.VerifyOptions{Roots: roots,
+			DNSName: name}); err == nil {
 			names = append(names, name)
 		}
 	}
@@ -126,7 +127,8 @@ func TestLocalCAReplacesNoACMECertificateByMistake(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := start(t, optionsFor(t.TempDir()))
 		withACME := func(localCA, more string) Document {
-			return withLocalCA(localCA+", acme: {directory: 'https://127.0.0.1:1/'"+more+"}", "shop.example.com")
+			return withLocalCA(localCA+", acme: {directory: 'https://127.0.0.1:1/'"+more+"}",
+				"shop.example.com")
 		}
 		mustApply(t, c, withACME("false", ""))
 		if err := c.store.PutEntry(t.Context(), "certificate/shop.example.com", []byte{0}, nil); err != nil {
@@ -154,7 +156,8 @@ func TestNewLocalDomainRequiresARotation(t *testing.T) {
 		old := localCAOf(t, c)
 
 		got := warningsOf(t, c, withLocalCA("{domains: [corp.example.com]}", "a.test, corp.example.com"))
-		if !strings.Contains(got, "corp.example.com will get no certificate") || !strings.Contains(got, "keys rotate local-ca") {
+		if !strings.Contains(got, "corp.example.com will get no certificate") ||
+			!strings.Contains(got, "keys rotate local-ca") {
 			t.Errorf("the warnings are %q", got)
 		}
 		if got := certificateLines(c); got != "a.test local valid n1; corp.example.com local failed " {
@@ -174,7 +177,8 @@ func TestTeamGetsLocalCertificatesWithinItsGrant(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c, n1 := start(t, optionsFor(t.TempDir())), &fleettest.Node{Name: "n1"}
 		join(t, c, n1)
-		if err := c.Teams.Create(t.Context(), "admin", "shop", teams.Grant{Hosts: []string{"shop.test", "example.com"}}); err != nil {
+		if err := c.Teams.Create(t.Context(), "admin", "shop",
+			teams.Grant{Hosts: []string{"shop.test", "example.com"}}); err != nil {
 			t.Fatal(err)
 		}
 		mustApply(t, c, withLocalCA("true", "a.test, other.example.com"))
@@ -193,7 +197,8 @@ func TestTeamGetsLocalCertificatesWithinItsGrant(t *testing.T) {
 		}
 
 		got := warningsOf(t, c, Document{Team: "shop", Data: []byte(route("shop.test, example.com"))})
-		if !strings.Contains(got, "no certificate covers example.com") || strings.Contains(got, "other.example.com") {
+		if !strings.Contains(got, "no certificate covers example.com") ||
+			strings.Contains(got, "other.example.com") {
 			t.Errorf("got %q, want a warning about only the team's public host", got)
 		}
 		checkTrustedNames(t, n1, localCAOf(t, c), "a.test shop.test")
@@ -214,7 +219,9 @@ func TestRestoreBringsBackTheLocalCA(t *testing.T) {
 
 				restoreInto(t, from, to)
 				ca := localCAOf(t, from)
-				testenv.Eventually(t, "a certificate from the saved CA", func() bool { return trustedNames(n1, ca) == "a.test" })
+				testenv.Eventually(t, "a certificate from the saved CA", func() bool {
+					return trustedNames(n1, ca) == "a.test"
+				})
 				mustApply(t, to, withLocalCA("true", "a.test, b.test"))
 				checkTrustedNames(t, n1, ca, "a.test b.test")
 			})
@@ -247,7 +254,9 @@ func TestCertificateOptionsWaitForOlderMembers(t *testing.T) {
 		"ssl.local_ca":           withLocalCA("true", "a.test"),
 		"ssl.acme.replace_files": {Data: []byte(replaceFiles)},
 	} {
-		older := slices.DeleteFunc(slices.Clone(model.NewerOptions()), func(name string) bool { return name == option })
+		older := slices.DeleteFunc(slices.Clone(model.NewerOptions()), func(name string) bool {
+			return name == option
+		})
 		for member, add := range map[string]func(*testing.T, *Control){
 			"c2": func(t *testing.T, c *Control) { addControlOfVersion(t, c, 10) },
 			"n1": func(t *testing.T, c *Control) { join(t, c, &fleettest.Node{Name: "n1", Options: older}) },

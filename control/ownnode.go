@@ -55,8 +55,9 @@ func (c *Control) OwnNodeToken(ctx context.Context, n OwnNode) (string, error) {
 
 	if history != (nodeHistory{own: true}) { // a retry adds no entry
 		err := c.store.AppendAudit(ctx, audit.Entry{
-			Time: c.options.Now().UTC(), Actor: n.Name, Role: identity.RoleControl.String(), Method: ownNodeMethod,
-			What: fmt.Sprintf("node %q", n.Name), Outcome: audit.Done,
+			Time: c.options.Now().UTC(), Actor: n.Name, Role: identity.RoleControl.String(),
+			Method: ownNodeMethod,
+			What:   fmt.Sprintf("node %q", n.Name), Outcome: audit.Done,
 		})
 		if err != nil {
 			return "", err

@@ -72,7 +72,9 @@ LEVEL = warn
 
 	gitea := func(args ...string) command {
 		global := []string{"--work-path", dir, "--config", filepath.Join(dir, "app.ini")}
-		return command{name: "gitea", program: testenv.Tool(t, "gitea"), dir: dir, args: append(global, args...)}
+		return command{
+			name: "gitea", program: testenv.Tool(t, "gitea"), dir: dir, args: append(global, args...),
+		}
 	}
 	runToEnd(t, gitea("migrate"), "").must(t, 0)
 	runToEnd(t, gitea("admin", "user", "create", "--username", giteaUser, "--password", giteaPassword,

@@ -110,7 +110,8 @@ func (w *firstWeek) moveFlagsToFile() {
 func (w *firstWeek) addSecondSite() {
 	w.issueCertificate(30 * 24 * time.Hour)
 	ssl := w.config["ssl"].(mapping)
-	ssl["certificates"] = append(ssl["certificates"].([]any), mapping{"cert_file": "shop.pem", "key_file": "shop-key.pem"})
+	ssl["certificates"] = append(ssl["certificates"].([]any),
+		mapping{"cert_file": "shop.pem", "key_file": "shop-key.pem"})
 	w.addDjangoRoute(w.manualRoute("guides/applications.md", 0))
 	w.reload()
 
@@ -159,7 +160,8 @@ func (w *firstWeek) protectPath() {
 
 	url := w.url(wwwHost, "/admin/users")
 	w.visit(url, http.StatusUnauthorized)
-	w.expect(url, http.StatusOK, "GET "+url, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("ann:secret")))
+	w.expect(url, http.StatusOK, "GET "+url, "Authorization",
+		"Basic "+base64.StdEncoding.EncodeToString([]byte("ann:secret")))
 }
 
 func (w *firstWeek) addLogin() {
@@ -271,7 +273,8 @@ func (w *firstWeek) manualServer(page string) mapping {
 	here := strings.NewReplacer(
 		"https://www.example.com", w.url(wwwHost, ""), "https://id.example.com", w.url("localhost", ""),
 		"example.com", bareHost,
-		"127.0.0.1:3000", w.django.address, "10.0.0.1:3000", w.django.address, "api.internal:3000", w.django.address,
+		"127.0.0.1:3000", w.django.address, "10.0.0.1:3000", w.django.address, "api.internal:3000",
+		w.django.address,
 	)
 	for _, block := range docstest.Read(w.t, "../docs/"+page).Blocks() {
 		if block.Language == "yaml" {
@@ -318,7 +321,8 @@ func (w *firstWeek) issueCertificate(lifetime time.Duration) certtest.Pair {
 	return pair
 }
 
-// submitsForm checks that a form passes Django's CSRF protection, which compares Origin with Host and the scheme.
+// submitsForm checks that a form passes Django's CSRF protection, which compares Origin with Host
+// and the scheme.
 func (w *firstWeek) submitsForm(version string) {
 	w.t.Helper()
 	w.tab.open(w.url(wwwHost, "/order"))
@@ -329,7 +333,8 @@ func (w *firstWeek) submitsForm(version string) {
 // newClient returns a client that connects to the node for every host.
 func (w *firstWeek) newClient() *http.Client {
 	client := newClient(w.t, w.tls, true)
-	client.Transport.(*http.Transport).DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
+	client.Transport.(*http.Transport).DialContext = func(ctx context.Context, network,
+		_ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, w.listen)
 	}
 	return client

@@ -72,7 +72,8 @@ func TestAssertionsRefuseAChange(t *testing.T) {
 		{"plan"}, {"plan", "-o", "markdown"}, {"test"},
 	} {
 		r := c.ctl(append(command, file)...)
-		r.expect(t, 1, "bad.yaml:3", "http://shop.test/cart", "the-shop", "route shop", blog.address(), "node n")
+		r.expect(t, 1, "bad.yaml:3", "http://shop.test/cart", "the-shop", "route shop", blog.address(),
+			"node n")
 		r.lacks(t, "the-blog")
 	}
 	if s := c.converged(); s.Revision != 2 {
@@ -179,7 +180,8 @@ func TestAssertionsOfTeams(t *testing.T) {
 	for _, test := range []struct{ options, assertion, want string }{
 		{"", "{url: 'http://other.test/admin', status: 401}", "none of the routes of team shop"},
 		{"", "{url: 'http://shop.test/ops', status: 401}", "none of the routes of team shop"},
-		{"\nhosts: [shop.test], path: /go, redirect: /ops", "http://shop.test/go", "none of the routes of team shop"},
+		{"\nhosts: [shop.test], path: /go, redirect: /ops", "http://shop.test/go",
+			"none of the routes of team shop"},
 		{"", "http://shop.test/admin", "got 401"}, // the team's route inherits the cluster's auth
 		{redirect, "http://shop.test/go", "not followed"},
 		{"", "{url: 'http://shop.test/', client: 10.0.0.1}", "reserved for the cluster's config"},
@@ -202,7 +204,8 @@ func TestAssertionsOfTeams(t *testing.T) {
 	shop("test", guess).expect(t, 1)
 	shop("test", guess).expect(t, 1, "got 429")
 
-	c.ctl("test", c.write("leak.yaml", asserting(routes, "{url: 'http://shop.test/', "+secret+"}"))).lacks(t, key)
+	c.ctl("test", c.write("leak.yaml", asserting(routes,
+		"{url: 'http://shop.test/', "+secret+"}"))).lacks(t, key)
 	for _, r := range own.asserted() {
 		if r.Header.Get("X-API-Key") != "" {
 			t.Errorf("the team's backend received the cluster's secret for %s", r.URI)
@@ -218,7 +221,8 @@ func TestAssertionsNeedTheRoleEditor(t *testing.T) {
 	c.mustApply(route("/", b.port))
 	file := c.write("next.yaml", asserting(b.route("shop"), "http://shop.test/"))
 	as := func(role string, args ...string) result {
-		context := c.write(role+".context", c.ctl("context", "create", role+args[0], "--role", role).must(t, 0).stdout)
+		context := c.write(role+".context",
+			c.ctl("context", "create", role+args[0], "--role", role).must(t, 0).stdout)
 		return c.ctl(append(args, "--context", context)...)
 	}
 
@@ -248,7 +252,9 @@ func TestAssertionsOfANewServiceAndSite(t *testing.T) {
 	buildSite(t, c.dir, 1)
 
 	routes := b.route("shop") + "\nhosts: [api.test], backends: [{service: api}]\nhosts: [www.test], files: {dir: dist}"
-	assertions := []string{"{url: 'http://api.test/', contains: member}", "{url: 'http://www.test/', contains: app-1}"}
+	assertions := []string{
+		"{url: 'http://api.test/', contains: member}", "{url: 'http://www.test/', contains: app-1}",
+	}
 	file := c.write("next.yaml", asserting(routes, assertions...))
 	c.ctl("test", file).expect(t, 0, "2 assertions passed")
 	c.ctl("plan", file).expect(t, 1, "2 assertions passed")
@@ -282,7 +288,8 @@ func TestDeployRunsAssertions(t *testing.T) {
 	total := len(wrong.requests)
 	wrong.mu.Unlock()
 	if asserted := len(wrong.asserted()); asserted < 3 || asserted != total {
-		t.Errorf("the wrong member got %d requests, of which %d were assertions; want only assertions", total, asserted)
+		t.Errorf("the wrong member got %d requests, of which %d were assertions; want only assertions",
+			total, asserted)
 	}
 	if got := len(other.asserted()) - sent; got > 0 {
 		t.Errorf("deploys sent %d requests to another application, want none", got)
@@ -348,7 +355,8 @@ func TestLeaderChangeDuringAssertions(t *testing.T) {
 	shop, blog := newBackend(t, "the-shop"), newBackend(t, "the-blog")
 	c.mustApply(asserting(shop.route("shop"), "http://shop.test/"))
 
-	file := c.write("bad.yaml", asserting(blog.route("shop"), "{url: 'http://shop.test/held', contains: the-shop}"))
+	file := c.write("bad.yaml", asserting(blog.route("shop"),
+		"{url: 'http://shop.test/held', contains: the-shop}"))
 	leader := c.leads(controls...)
 	apply := launch(t, command{
 		name: "pyservectl", program: programs.pyservectl, args: []string{"--context", c.admin(), "apply", file},

@@ -54,7 +54,8 @@ func (c *cluster) keepHandshaking(roots *x509.CertPool, host string) (stop func(
 	var client sync.WaitGroup
 	client.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			if _, err := handshake(ctx, addresses[i%len(addresses)], host, roots); err != nil && ctx.Err() == nil {
+			if _, err := handshake(ctx, addresses[i%len(addresses)], host, roots); err != nil &&
+				ctx.Err() == nil {
 				c.t.Errorf("handshake %d: %v", i, err)
 				return
 			}

@@ -12,7 +12,9 @@ import (
 // runReload runs `pyserve reload` in the directory.
 func (m *runDir) runReload(args ...string) result {
 	m.t.Helper()
-	c := command{name: "reload", program: programs.pyserve, dir: m.dir, args: append([]string{"reload"}, args...)}
+	c := command{
+		name: "reload", program: programs.pyserve, dir: m.dir, args: append([]string{"reload"}, args...),
+	}
 	return runToEnd(m.t, c, "")
 }
 

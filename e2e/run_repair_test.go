@@ -22,7 +22,8 @@ import (
 
 const runIdentity = "data/node/identity.json"
 
-// stoppedRun returns the directory of a process that has served two revisions, the last of which responds "one".
+// stoppedRun returns the directory of a process that has served two revisions, the last of which
+// responds "one".
 func stoppedRun(t *testing.T) *runDir {
 	m := newRunDir(t)
 	m.flags = append(m.flags, "--name", "web1")
@@ -52,7 +53,8 @@ func (m *runDir) read(name string) []byte {
 
 func (m *runDir) flag(name string) string { return m.flags[slices.Index(m.flags, name)+1] }
 
-// shiftCertificate replaces the node's certificate with one that is valid for a day, starting in the given days.
+// shiftCertificate replaces the node's certificate with one that is valid for a day, starting in
+// the given days.
 func (m *runDir) shiftCertificate(days int) {
 	m.t.Helper()
 	must := func(err error) {
@@ -266,8 +268,9 @@ func TestRunServesWhileAControlPortIsTaken(t *testing.T) {
 	m.stop(t)
 }
 
-// TestRunSurvivesTheLossOfAnyFile deletes, empties and partly zeroes each file of the data directory. The process
-// must serve, and then apply an edit, if necessary after the remedy that it names.
+// TestRunSurvivesTheLossOfAnyFile deletes, empties and partly zeroes each file of the data
+// directory. The process must serve, and then apply an edit, if necessary after the remedy that it
+// names.
 func TestRunSurvivesTheLossOfAnyFile(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t, "starts pyserve run three times for each file")

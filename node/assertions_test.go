@@ -73,7 +73,9 @@ func stageAssertions(t *testing.T, n *Node, document string) (*Generation, *flee
 		"cert.pem": pair.ChainPEM, "key.pem": pair.KeyPEM,
 		"keys": []byte("ann:" + assertedKey), "key": []byte(assertedKey),
 	}
-	resources, problems := config.Parse([]byte(document), func(name string) ([]byte, error) { return files[name], nil })
+	resources, problems := config.Parse([]byte(document), func(name string) ([]byte, error) {
+		return files[name], nil
+	})
 	if resources == nil {
 		t.Fatalf("%v\n%s", problems, document)
 	}
@@ -127,7 +129,8 @@ func TestAssertionsOnAStagedGeneration(t *testing.T) {
 		{"{url: 'https://shop.test/office', headers: {X-Forwarded-For: 10.0.0.7}}", "got 403"},
 		{"{url: 'https://shop.test/go?to=/', headers: {X-Token: a}, contains: 'token [a]'}", ""},
 		{"{url: 'https://shop.test/go?to=//www.test/', headers: {X-Token: a}, contains: 'token []'}", ""},
-		{"{url: 'https://shop.test/', headers: {X-Token: {file: key}}, response_headers: {X-Echo: a}}", "another value"},
+		{"{url: 'https://shop.test/', headers: {X-Token: {file: key}}, response_headers: {X-Echo: a}}",
+			"another value"},
 
 		{"{url: 'https://shop.test/large', contains: early}", ""},
 		{"{url: 'https://shop.test/large', contains: late}", "another body"},
@@ -221,7 +224,8 @@ func TestAssertionsDoNotDisturbTheSite(t *testing.T) {
 		body, _ := io.ReadAll(response.Body)
 		response.Body.Close()
 		if !strings.Contains(string(body), "agent Go-http-client") {
-			t.Errorf("%s: got %d %q, want the response to the visitor's request", path, response.StatusCode, body)
+			t.Errorf("%s: got %d %q, want the response to the visitor's request", path,
+				response.StatusCode, body)
 		}
 	}
 

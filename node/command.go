@@ -114,7 +114,9 @@ func (n *Node) Replay(release *fleetv1.Release) (*fleetv1.Replay, error) {
 
 // RunAssertions runs a command's assertions and calls respond with the result. It may return later, since
 // it waits for the requests that have timed out.
-func (n *Node) RunAssertions(ctx context.Context, command *fleetv1.NodeCommand, respond func(*fleetv1.NodeResult)) {
+func (n *Node) RunAssertions(
+	ctx context.Context, command *fleetv1.NodeCommand, respond func(*fleetv1.NodeResult),
+) {
 	m := command.GetAssertions()
 	result := &fleetv1.NodeResult{Id: command.GetId(), Assertions: &fleetv1.AssertionOutcomes{}}
 	n.mu.Lock()

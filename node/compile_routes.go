@@ -44,7 +44,8 @@ func (p *pool) release() {
 	}
 }
 
-// backendsReplacedBy returns the pool's backends by address if check differs from their health check. p may be nil.
+// backendsReplacedBy returns the pool's backends by address if check differs from their health
+// check. p may be nil.
 func (p *pool) backendsReplacedBy(check *resourcev1.HealthCheck) map[string]*upstream.Backend {
 	if p == nil || len(p.backends) == 0 || proto.Equal(p.backends[0].Spec().Check, check) {
 		return nil

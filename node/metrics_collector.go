@@ -252,11 +252,13 @@ func certificateExpiries(s *snapshot, add addSeries) {
 }
 
 func certificateLifetimes(s *snapshot, add addSeries) {
-	addCertificates(s, add, func(leaf *x509.Certificate) int64 { return leaf.NotAfter.Unix() - leaf.NotBefore.Unix() })
+	addCertificates(s, add, func(leaf *x509.Certificate) int64 {
+		return leaf.NotAfter.Unix() - leaf.NotBefore.Unix()
+	})
 }
 
-// addCertificates adds a series for each certificate, labeled with its first name. If certificates share a label,
-// the earliest expiry wins.
+// addCertificates adds a series for each certificate, labeled with its first name. If certificates
+// share a label, the earliest expiry wins.
 func addCertificates(s *snapshot, add addSeries, value func(*x509.Certificate) int64) {
 	type series struct{ name, source string }
 	leaves := make(map[series]*x509.Certificate)

@@ -26,7 +26,8 @@ func TestCommandsOfPyservectl(t *testing.T) {
 }
 
 func TestJoinWithAControlAddress(t *testing.T) {
-	for address, want := range map[string]bool{"10.0.0.1:7400": true, "10.0.0.2:8400": true, "10.0.0.2:7946": false} {
+	for address, want := range map[string]bool{"10.0.0.1:7400": true, "10.0.0.2:8400": true,
+		"10.0.0.2:7946": false} {
 		var log strings.Builder
 		o := nodeOptions{join: []string{address}, controls: []string{"10.0.0.2:8400"}}
 		o.warnJoinAddresses(slog.New(slog.NewTextHandler(&log, nil)))

@@ -118,7 +118,8 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 	o.sources.addFlags(f)
 	f.StringVar(&o.config.Main, "config", "",
 		"run standalone from this config file or directory, without a control node or gossip")
-	f.StringArrayVarP(&o.config.Paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
+	f.StringArrayVarP(&o.config.Paths, "filename", "f", nil,
+		"like --config, but can be repeated to merge files")
 	o.config.RegisterVariables(f)
 	return cmd
 }

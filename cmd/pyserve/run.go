@@ -77,7 +77,8 @@ machines can join.`,
 		"certify the private names of --from with the local CA, instead of self-signed certificates")
 	f.BoolVar(&o.printConfig, "print-config", false, "print the config file that is equivalent to --from and --to, and exit")
 	f.StringVar(&o.config.Main, "config", "", "config file or directory, if CONFIG is not given")
-	f.StringArrayVarP(&o.config.Paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
+	f.StringArrayVarP(&o.config.Paths, "filename", "f", nil,
+		"like --config, but can be repeated to merge files")
 	o.config.RegisterVariables(f)
 	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for certificates, keys and the history")
 	f.StringVar(&o.node.name, "name", "", "name of this machine in the cluster (default: the host name at the first start)")
@@ -117,8 +118,9 @@ func (o runOptions) run(cmd *cobra.Command, log logging.Options) error {
 		if o.printConfig {
 			run.PrintSelfSigned(cmd.ErrOrStderr(), c)
 			if len(c.SelfSigned) > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the config names a key in --data-dir %s, which other users, "+
-					"such as the systemd service, cannot read; --local-ca avoids this for names such as wiki.internal\n",
+				fmt.Fprintf(cmd.ErrOrStderr(),
+					"warning: the config names a key in --data-dir %s, which other users, "+
+						"such as the systemd service, cannot read; --local-ca avoids this for names such as wiki.internal\n",
 					o.dataDir)
 			}
 			_, err = cmd.OutOrStdout().Write(c.Data)
@@ -156,7 +158,9 @@ func (o runOptions) serve(ctx context.Context, out io.Writer, logger, components
 		Predecessor: o.node.predecessor, Out: out, Logger: logger, CheckListeners: o.node.checkListeners,
 	}
 	o.node.dataDir, o.control.dataDir = options.NodeDir(), options.ControlDir()
-	options.StartControl = func(ctx context.Context, name string, l run.ControlListeners) (*run.Control, error) {
+	options.StartControl = func(
+		ctx context.Context, name string, l run.ControlListeners,
+	) (*run.Control, error) {
 		return o.startControl(ctx, name, l, components)
 	}
 	var node *nodeProcess
@@ -178,7 +182,8 @@ func (o runOptions) serve(ctx context.Context, out io.Writer, logger, components
 	node.handover.Listeners = p.Listeners
 	node.onRelease.Add(p.Stop) // the new process opens the store next
 	upgrader := node.newUpgrader(ctx, o.node, logger)
-	signals.accessLog, signals.upgrade, signals.reload = node.accessLog, upgrader.Start, upgrader.WrapReload(p.Reload)
+	signals.accessLog, signals.upgrade, signals.reload = node.accessLog, upgrader.Start,
+		upgrader.WrapReload(p.Reload)
 	defer daemon.RunInBackground(signals.run)(ctx)
 
 	err = p.AwaitServing(ctx)
@@ -191,7 +196,9 @@ func (o runOptions) serve(ctx context.Context, out io.Writer, logger, components
 	return errors.Join(err, node.stop(logger), p.Stop(ctx))
 }
 
-func (o runOptions) startNode(ctx context.Context, settings run.NodeOptions, logger *slog.Logger) (*nodeProcess, error) {
+func (o runOptions) startNode(
+	ctx context.Context, settings run.NodeOptions, logger *slog.Logger,
+) (*nodeProcess, error) {
 	host, port, err := net.SplitHostPort(settings.Control)
 	if ip := net.ParseIP(cmp.Or(host, "::")); err == nil && ip != nil {
 		host, err = reachableAddress(ip)
@@ -215,7 +222,8 @@ func (o runOptions) startControl(
 	if err != nil {
 		return nil, err
 	}
-	return &run.Control{Control: c.control, Listeners: l, Failed: c.failed, Go: c.runUntilStop, Shutdown: c.stop}, nil
+	return &run.Control{Control: c.control, Listeners: l, Failed: c.failed, Go: c.runUntilStop,
+		Shutdown: c.stop}, nil
 }
 
 func (o runOptions) validate(logger *slog.Logger) error {

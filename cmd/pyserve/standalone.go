@@ -58,7 +58,9 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 
 // reloader returns a function that reloads the config file. If the file is invalid, the current config stays in
 // effect. Once ctx is done, the function skips the reload.
-func (p *nodeProcess) reloader(ctx context.Context, local *localDiscovery, file configsource.Source, logger *slog.Logger) func() {
+func (p *nodeProcess) reloader(
+	ctx context.Context, local *localDiscovery, file configsource.Source, logger *slog.Logger,
+) func() {
 	revision := uint64(firstRevision)
 	return func() {
 		if ctx.Err() != nil {
@@ -82,7 +84,8 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 	resources, problems := c.Parse(c.ReadFile)
 	if resources == nil && starting {
 		if tolerated, warnings := c.Parse(c.ReadFile, config.AcceptedBefore); tolerated != nil {
-			logger.Warn("config loaded in compatibility mode; a reload will reject it", "error", &configsource.InvalidError{Problems: problems})
+			logger.Warn("config loaded in compatibility mode; a reload will reject it", "error",
+				&configsource.InvalidError{Problems: problems})
 			resources, problems = tolerated, warnings
 		}
 	}
@@ -158,7 +161,8 @@ func (d *localDiscovery) test(
 	run := assertion.Run{
 		Nodes: []string{""}, Config: next, Prepared: digest, Assertions: next.Assertions, Secrets: next.Secrets,
 		Active: d.served, ActiveAssertions: d.served.Assertions,
-		Send: func(ctx context.Context, _ string, m *fleetv1.NodeCommand) (result *fleetv1.NodeResult, _ error) {
+		Send: func(ctx context.Context, _ string, m *fleetv1.NodeCommand) (result *fleetv1.NodeResult,
+			_ error) {
 			d.node.RunAssertions(ctx, m, func(r *fleetv1.NodeResult) { result = r })
 			return result, nil
 		},
@@ -167,7 +171,8 @@ func (d *localDiscovery) test(
 
 	for _, r := range results {
 		p := c.Locate(config.Problem{
-			Line: int(r.Assertion.GetLine()), Path: r.Message().GetPath(), Message: r.String(), Warning: r.FailedBefore,
+			Line: int(r.Assertion.GetLine()), Path: r.Message().GetPath(), Message: r.String(),
+			Warning: r.FailedBefore,
 		})
 		if r.FailedBefore {
 			logger.Warn(p.String() + "; the active config fails it too")

@@ -32,7 +32,8 @@ func TestStartAndReloadAgree(t *testing.T) {
 		`{path: /logs-*, methods: [ALL]}`: "/logs-*",
 	} {
 		for _, starting := range []bool{true, false} {
-			resources, err := loadFile(configsource.Source{Main: writeRoutes(t, route)}, starting, slog.New(slog.DiscardHandler))
+			resources, err := loadFile(configsource.Source{Main: writeRoutes(t, route)}, starting,
+				slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatalf("%s: %v", route, err)
 			}

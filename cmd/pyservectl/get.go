@@ -32,7 +32,8 @@ func newGetCommand(s *settings) *cobra.Command {
 				"certificates, local-ca, nodes, controls, teams, tokens, contexts, listeners or failures")
 		},
 	}
-	cmd.AddCommand(newGetConfigCommand(s), newGetFailuresCommand(s), newGetTokensCommand(s), newGetContextsCommand(s),
+	cmd.AddCommand(newGetConfigCommand(s), newGetFailuresCommand(s), newGetTokensCommand(s),
+		newGetContextsCommand(s),
 		newGetLocalCACommand(s))
 	allNodes := false
 	nodes := func(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {

@@ -78,7 +78,8 @@ connected node has confirmed yet, or that the cluster has no local CA.`,
 				if err != nil {
 					return err
 				}
-				defer fmt.Fprintln(cmd.ErrOrStderr(), "clients must now import the output of: pyservectl get local-ca")
+				defer fmt.Fprintln(cmd.ErrOrStderr(),
+					"clients must now import the output of: pyservectl get local-ca")
 				return s.printDelivery(cmd, value, []string{name + " is in use"}, m.GetDelivery(), nil)
 			})
 		},

@@ -82,7 +82,8 @@ var paths = arguments.Paths{
 	"--var-file":          arguments.Input,
 	"pyservectl validate": arguments.Input, "pyservectl diff": arguments.Input, "pyservectl plan": arguments.Input,
 	"pyservectl apply": arguments.Input, "pyservectl convert": arguments.Input, "pyservectl restore": arguments.Input,
-	"pyservectl test": arguments.Input, "pyservectl backup": arguments.Output, "pyservectl man": arguments.Output,
+	"pyservectl test": arguments.Input, "pyservectl backup": arguments.Output,
+	"pyservectl man": arguments.Output,
 }
 
 func newRoot() *cobra.Command {

@@ -54,9 +54,10 @@ func MayBePrivateCA(a *resourcev1.Acme) bool {
 	return a.GetDirectory() != LetsEncrypt && a.GetDirectory() != LetsEncryptStaging
 }
 
-// ACMENames returns the sorted names that need an ACME certificate: the hosts of TLS routes, ssl.acme.hosts and
-// extra. It omits IP addresses, names covered by a certificate file or a wildcard, the local CA's names, names that
-// the CA cannot certify, and wildcards unless their challenge is dns-01.
+// ACMENames returns the sorted names that need an ACME certificate: the hosts of TLS routes,
+// ssl.acme.hosts and extra. It omits IP addresses, names covered by a certificate file or a
+// wildcard, the local CA's names, names that the CA cannot certify, and wildcards unless their
+// challenge is dns-01.
 func (r *Resources) ACMENames(extra ...string) []string {
 	names, _ := r.ClassifyACMENames(extra...)
 	return names

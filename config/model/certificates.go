@@ -17,8 +17,8 @@ import (
 // warnBeforeExpiry is the longest remaining validity at which renewal warnings start.
 const warnBeforeExpiry = 21 * 24 * time.Hour
 
-// ExpiresSoon reports whether a certificate's renewal is overdue. ACME clients renew when a third of the lifetime
-// is left, so a short-lived certificate is overdue only in its last quarter.
+// ExpiresSoon reports whether a certificate's renewal is overdue. ACME clients renew when a third
+// of the lifetime is left, so a short-lived certificate is overdue only in its last quarter.
 func ExpiresSoon(leaf *x509.Certificate, now time.Time) bool {
 	lifetime := leaf.NotAfter.Sub(leaf.NotBefore)
 	return leaf.NotAfter.Sub(now) < min(warnBeforeExpiry, lifetime/4)

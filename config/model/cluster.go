@@ -54,6 +54,7 @@ type Guards struct {
 	Syntax Syntax
 	// MaxRemovedPercent is server.rollout.max_removed_percent, or nil.
 	MaxRemovedPercent *uint32
-	// Strategy is server.rollout.strategy, or "" if unset. The rollout resource does not distinguish the default.
+	// Strategy is server.rollout.strategy, or "" if unset. The rollout resource does not
+	// distinguish the default.
 	Strategy string
 }

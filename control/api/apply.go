@@ -32,9 +32,10 @@ func (o *operator) Apply(stream applyStream) error {
 
 	// A planner must not make the nodes connect to addresses of its choice.
 	options.NoBackendContact = options.GetDryRun() && (options.GetNoBackendContact() || !isEditor)
-	return o.withDocument(stream, options, func(d control.Document, emit emitFunc) (*operatorv1.ApplyResult, error) {
-		return o.control.Rollouts.Apply(ctx, caller(ctx).Name, d, options, emit)
-	})
+	return o.withDocument(stream, options,
+		func(d control.Document, emit emitFunc) (*operatorv1.ApplyResult, error) {
+			return o.control.Rollouts.Apply(ctx, caller(ctx).Name, d, options, emit)
+		})
 }
 
 func (o *operator) Test(stream applyStream) error {
@@ -44,9 +45,10 @@ func (o *operator) Test(stream applyStream) error {
 	}
 
 	options.DryRun = true
-	return o.withDocument(stream, options, func(d control.Document, emit emitFunc) (*operatorv1.ApplyResult, error) {
-		return o.control.Rollouts.Test(stream.Context(), d, options, emit)
-	})
+	return o.withDocument(stream, options,
+		func(d control.Document, emit emitFunc) (*operatorv1.ApplyResult, error) {
+			return o.control.Rollouts.Test(stream.Context(), d, options, emit)
+		})
 }
 
 func receiveOptions(stream applyStream) (*operatorv1.ApplyOptions, error) {

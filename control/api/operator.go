@@ -106,7 +106,9 @@ func (o *operator) RenewCertificate(
 }
 
 // GetLocalCa returns the local CA's certificate.
-func (o *operator) GetLocalCa(context.Context, *operatorv1.GetLocalCaRequest) (*operatorv1.GetLocalCaResponse, error) {
+func (o *operator) GetLocalCa(
+	context.Context, *operatorv1.GetLocalCaRequest,
+) (*operatorv1.GetLocalCaResponse, error) {
 	certificate, err := o.control.Issuer.LocalCA()
 	if err != nil {
 		return nil, err

@@ -50,9 +50,10 @@ type Options struct {
 		refusal string, err error)
 	// MovedToLocalCA returns the names whose ACME certificates next replaces. Only Rollouts uses it.
 	MovedToLocalCA func(next *model.Resources) []string
-	// PrepareCertificates delivers the local CA's certificates for a team's or the cluster's change. Only Rollouts
-	// uses it.
-	PrepareCertificates func(ctx context.Context, next *model.Resources, team string, dryRun bool) (warnings []string,
+	// PrepareCertificates delivers the local CA's certificates for a team's or the cluster's
+	// change. Only Rollouts uses it.
+	PrepareCertificates func(ctx context.Context, next *model.Resources, team string,
+		dryRun bool) (warnings []string,
 		err error)
 
 	ClusterName *ClusterName

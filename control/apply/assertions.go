@@ -24,10 +24,11 @@ import (
 func (r *Rollouts) Test(
 	ctx context.Context, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
-	op := &operation{Rollouts: r, team: document.Team, emit: emit, test: true, options: &operatorv1.ApplyOptions{
-		DryRun: true, AllowRemovals: true, Timeout: o.GetTimeout(),
-		Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL,
-	}}
+	op := &operation{Rollouts: r, team: document.Team, emit: emit, test: true,
+		options: &operatorv1.ApplyOptions{
+			DryRun: true, AllowRemovals: true, Timeout: o.GetTimeout(),
+			Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL,
+		}}
 	if len(document.Data) > 0 {
 		return op.apply(ctx, document)
 	}
@@ -59,7 +60,9 @@ func (op *operation) finishTest(ctx context.Context, run *assertion.Run) (*opera
 		return nil, err
 	}
 
-	if failed := slices.DeleteFunc(results, func(r assertion.Result) bool { return r.Failure == "" }); len(failed) > 0 {
+	if failed := slices.DeleteFunc(results, func(r assertion.Result) bool {
+		return r.Failure == ""
+	}); len(failed) > 0 {
 		return op.refused(visible.Count(len(failed), "assertion") + " failed"), nil
 	}
 	return op.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, ""), nil
@@ -94,7 +97,9 @@ func (r *Rollouts) newRun(team string, joined *model.Resources, state teams.Stat
 	}
 
 	// Near the end of a rollout in waves, every node may serve the next revision.
-	nodes := slices.DeleteFunc(r.fleet.Nodes(), func(n fleet.Node) bool { return !n.Connected || n.Applied == nil })
+	nodes := slices.DeleteFunc(r.fleet.Nodes(), func(n fleet.Node) bool {
+		return !n.Connected || n.Applied == nil
+	})
 	lags := func(n fleet.Node) bool {
 		active := r.store.Active()
 		return active == nil || !bytes.Equal(n.Applied.GetDigest(), active.Release.GetDigest())
@@ -182,7 +187,8 @@ func (op *operation) checkAssertions(
 		})
 		if excuse == "" {
 			failed++
-			unreachable = unreachable && r.Status >= http.StatusBadGateway && r.Status <= http.StatusGatewayTimeout
+			unreachable = unreachable && r.Status >= http.StatusBadGateway &&
+				r.Status <= http.StatusGatewayTimeout
 		}
 	}
 	if failed == 0 {

@@ -118,7 +118,8 @@ func (op *operation) preflight(ctx context.Context, p *proposal) (_ *operatorv1.
 	if reason := op.removalRefusal(p.nextRevision, p.changes); reason != "" {
 		return op.refused(reason), nil
 	}
-	if moved := op.movedToLocalCA(p.resources); len(moved) > 0 && !p.rollback && !op.test && !op.options.GetAcceptHarm() {
+	if moved := op.movedToLocalCA(p.resources); len(moved) > 0 && !p.rollback && !op.test &&
+		!op.options.GetAcceptHarm() {
 		result := op.refused(fmt.Sprintf("the local CA would replace the ACME certificates of %s, such as %s; "+
 			"to keep them, list them in ssl.acme.hosts; if that is intended, use --yes",
 			visible.Count(len(moved), "host"), moved[0]))

@@ -46,8 +46,9 @@ type Rollouts struct {
 	ledger     *traffic.Ledger
 	logger     *slog.Logger
 
-	outOfService        *OutOfService
-	prepareEndpoints    func(context.Context, *model.Resources, bool) (warnings []string, refusal string, err error)
+	outOfService     *OutOfService
+	prepareEndpoints func(context.Context, *model.Resources, bool) (warnings []string,
+		refusal string, err error)
 	movedToLocalCA      func(*model.Resources) []string
 	prepareCertificates func(context.Context, *model.Resources, string, bool) (warnings []string, err error)
 }

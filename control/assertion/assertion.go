@@ -173,7 +173,9 @@ func indexOfSame(all []*fleetv1.Assertion, a *fleetv1.Assertion) int {
 	}
 
 	a = model.WithoutSecrets(a)
-	return slices.IndexFunc(all, func(other *fleetv1.Assertion) bool { return equal(model.WithoutSecrets(other)) })
+	return slices.IndexFunc(all, func(other *fleetv1.Assertion) bool {
+		return equal(model.WithoutSecrets(other))
+	})
 }
 
 func pendingJobs(jobs []*job) []*job {
@@ -222,7 +224,9 @@ func (r *Run) attempt(ctx context.Context, number int, jobs []*job, active bool)
 }
 
 // send returns no outcomes if the node is too old or lacks the bundle.
-func (r *Run) send(ctx context.Context, node string, m *fleetv1.AssertionRun) ([]*fleetv1.AssertionOutcome, error) {
+func (r *Run) send(
+	ctx context.Context, node string, m *fleetv1.AssertionRun,
+) ([]*fleetv1.AssertionOutcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()

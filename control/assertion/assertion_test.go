@@ -159,7 +159,8 @@ func TestResultsShowNoSecret(t *testing.T) {
 			return &fleetv1.AssertionOutcome{Status: 302, Failure: "got", Actual: "/?key=top+secret\x1b"}
 		})
 		run.Secrets = model.Secrets{"top secret": true}
-		if got := mustDo(t, run)[0].String(); strings.ContainsAny(got, "+\x1b") || !strings.Contains(got, "/?key=") {
+		if got := mustDo(t, run)[0].String(); strings.ContainsAny(got, "+\x1b") ||
+			!strings.Contains(got, "/?key=") {
 			t.Errorf("got %q", got)
 		}
 	})

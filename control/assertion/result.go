@@ -32,7 +32,8 @@ type Result struct {
 // Message returns the result in the operator API's form.
 func (r Result) Message() *operatorv1.AssertionResult {
 	return &operatorv1.AssertionResult{
-		Url: r.Assertion.GetUrl(), Line: r.Assertion.GetLine(), Path: fmt.Sprintf("server.assertions[%d]", r.Index),
+		Url: r.Assertion.GetUrl(), Line: r.Assertion.GetLine(),
+		Path:    fmt.Sprintf("server.assertions[%d]", r.Index),
 		Failure: r.Failure, Status: r.Status, Route: r.Route, Backend: r.Backend, Node: r.Node,
 	}
 }
@@ -41,7 +42,9 @@ func (r Result) Message() *operatorv1.AssertionResult {
 func (r Result) String() string { return r.Message().Describe() }
 
 // record stores the outcome of an attempt. pending reports whether a host's certificate is to be issued.
-func (j *job) record(o *fleetv1.AssertionOutcome, node string, pending func(string) bool, secrets model.Secrets) {
+func (j *job) record(
+	o *fleetv1.AssertionOutcome, node string, pending func(string) bool, secrets model.Secrets,
+) {
 	// The first failure is kept if the time ran out during a later attempt.
 	if j.ran && o.GetFailure() != "" && o.GetStatus() == 0 && o.GetRoute() == "" {
 		return

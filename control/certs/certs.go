@@ -1,8 +1,8 @@
 // Package certs manages the certificates that nodes serve, and the DNS records that point to the nodes.
 //
-// [Issuer] obtains and renews certificates with packages acme and localca, [Inventory] lists all certificates and
-// reports expiring ones, and [DNSPublisher] maintains the records of server.dns with package dnsrecords. The cluster's internal
-// CA is in control/access.
+// [Issuer] obtains and renews certificates with packages acme and localca, [Inventory] lists all
+// certificates and reports expiring ones, and [DNSPublisher] maintains the records of server.dns
+// with package dnsrecords. The cluster's internal CA is in control/access.
 package certs
 
 import (

@@ -20,10 +20,13 @@ var isPublic = (&model.Resources{ACME: &resourcev1.Acme{Directory: model.LetsEnc
 func TestParseList(t *testing.T) {
 	two := []string{"a.example.com", "xn--bcher-kva.example.org"}
 	for body, want := range map[string]hostList{
-		"a.example.com\nxn--bcher-kva.example.org":                                             {two, true, "", false},
-		"\uFEFF# domains\r\n\r\n BÜCHER.example.org. # new\r\nA.Example.com.\r\na.example.com": {two, true, "", false},
-		"\uFEFF\n[\"bücher.example.org\", \" A.example.com.\"]\n":                              {two, true, "", false},
-		"\xff\xfea\x00.\x00d\x00e\x00":                                                         {[]string{"a.de"}, true, "", false},
+		"a.example.com\nxn--bcher-kva.example.org": {two,
+			true, "", false},
+		"\uFEFF# domains\r\n\r\n BÜCHER.example.org. # new\r\nA.Example.com.\r\na.example.com": {two,
+			true, "", false},
+		"\uFEFF\n[\"bücher.example.org\", \" A.example.com.\"]\n": {two,
+			true, "", false},
+		"\xff\xfea\x00.\x00d\x00e\x00": {[]string{"a.de"}, true, "", false},
 		`["a.example.com", 7, "bücher.example.org"]`: {
 			two, true, "element 2 is not a valid public host name (1 skipped)", false},
 		"a.example.com\n\n*.example.com\nbücher.example.org": {

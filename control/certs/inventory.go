@@ -114,8 +114,9 @@ func (c *Inventory) forgetExcept(used map[bundle.Digest][]string) {
 	})
 }
 
-// fromIssuer returns a row for each issued certificate and for each name that has no certificate yet. A node counts
-// as serving a certificate once it has acknowledged all store changes up to the certificate's last update.
+// fromIssuer returns a row for each issued certificate and for each name that has no certificate
+// yet. A node counts as serving a certificate once it has acknowledged all store changes up to the
+// certificate's last update.
 func (c *Inventory) fromIssuer(nodes []fleet.Node) (rows []*operatorv1.CertificateSummary) {
 	set, states := c.o.Store.EntrySet(), map[string]acme.State{}
 	for _, s := range c.issuer.engine.States() {
@@ -173,12 +174,13 @@ func sourceOf(isLocal bool) string {
 	return model.CertificateFromACME
 }
 
-// markReplaced marks the expiring and expired files whose names all have a valid ACME certificate, which nodes serve once
-// the file has expired.
+// markReplaced marks the expiring and expired files whose names all have a valid ACME certificate,
+// which nodes serve once the file has expired.
 func markReplaced(files, issued []*operatorv1.CertificateSummary) {
 	var names []string
 	for _, row := range issued {
-		if row.CertificateState() == operatorv1.CertificateValid && row.GetSource() == model.CertificateFromACME {
+		if row.CertificateState() == operatorv1.CertificateValid &&
+			row.GetSource() == model.CertificateFromACME {
 			names = append(names, row.GetNames()...)
 		}
 	}

@@ -30,8 +30,8 @@ import (
 // leaderPoll is the polling interval for leadership changes, which the store does not always signal.
 const leaderPoll = time.Second
 
-// Issuer obtains and renews the active revision's certificates, from ACME and from the local CA, while this control node
-// is the leader.
+// Issuer obtains and renews the active revision's certificates, from ACME and from the local CA,
+// while this control node is the leader.
 type Issuer struct {
 	o       Options
 	engine  *acme.Engine
@@ -115,7 +115,9 @@ func (i *Issuer) nodesReconnected() bool {
 }
 
 // lead runs tasks for as long as condition holds.
-func (i *Issuer) lead(ctx context.Context, tick <-chan time.Time, condition func() bool, tasks ...func(context.Context)) {
+func (i *Issuer) lead(
+	ctx context.Context, tick <-chan time.Time, condition func() bool, tasks ...func(context.Context),
+) {
 	if !condition() {
 		return
 	}

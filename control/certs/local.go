@@ -51,9 +51,10 @@ func (i *Issuer) LocalCA() ([]byte, error) {
 	return ca.PEM(), nil
 }
 
-// PrepareLocal creates the local CA if next is the first revision to need it, and delivers the certificates of next to
-// the nodes, so that no handshake fails when they activate it. It returns warnings about the names that get no
-// certificate; for a team, only about its own. A dry run only returns the warnings.
+// PrepareLocal creates the local CA if next is the first revision to need it, and delivers the
+// certificates of next to the nodes, so that no handshake fails when they activate it. It returns
+// warnings about the names that get no certificate; for a team, only about its own. A dry run only
+// returns the warnings.
 func (i *Issuer) PrepareLocal(
 	ctx context.Context, next *model.Resources, team string, dryRun bool,
 ) (warnings []string, err error) {
@@ -74,7 +75,8 @@ func (i *Issuer) PrepareLocal(
 		return []string{l.Problem.Error()}, nil
 	}
 	for _, name := range l.Names {
-		if err := l.CA.Check(name, i.o.Now()); err != nil && len(warnings) < maxLocalWarnings && ownsHost(next, team, name) {
+		if err := l.CA.Check(name, i.o.Now()); err != nil && len(warnings) < maxLocalWarnings &&
+			ownsHost(next, team, name) {
 			warnings = append(warnings, fmt.Sprintf("%s will get no certificate: %v", name, err))
 		}
 	}
@@ -119,8 +121,8 @@ func ownsHost(r *model.Resources, team, host string) bool {
 	return false
 }
 
-// RotateLocalCA replaces the local CA and its certificates, and waits for the connected nodes to confirm. The new CA has
-// the domains of the active revision.
+// RotateLocalCA replaces the local CA and its certificates, and waits for the connected nodes to
+// confirm. The new CA has the domains of the active revision.
 func (i *Issuer) RotateLocalCA(ctx context.Context) (*operatorv1.RotateLocalCaResponse, error) {
 	previous := i.o.Store.Entry(store.LocalCAEntry)
 	if previous == nil {

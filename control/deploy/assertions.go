@@ -69,7 +69,9 @@ func (d *deployment) testMembers(ctx context.Context, deadline time.Time) (reaso
 // assertion that fails for another reason.
 func judgeResults(results []assertion.Result, hasOld bool) (failure string, warnings []string) {
 	failed := slices.DeleteFunc(slices.Clone(results), func(r assertion.Result) bool { return r.Failure == "" })
-	for _, r := range slices.CompactFunc(failed, func(a, b assertion.Result) bool { return a.Index == b.Index }) {
+	for _, r := range slices.CompactFunc(failed, func(a, b assertion.Result) bool {
+		return a.Index == b.Index
+	}) {
 		line := fmt.Sprintf("assertion on line %d of the active config: %s", r.Assertion.GetLine(), r)
 		switch {
 		case r.Maintenance:

@@ -28,8 +28,8 @@ type Config struct {
 // routes.
 const regexOrderOffset = 1 << 20
 
-// NewConfig returns a team's config. It takes only the assertions and routes from parsed, with the pools, files and
-// texts that they use, and qualifies the names of routes, pools and services.
+// NewConfig returns a team's config. It takes only the assertions and routes from parsed, with the
+// pools, files and texts that they use, and qualifies the names of routes, pools and services.
 func NewConfig(team string, document []byte, parsed *model.Resources) *Config {
 	r := &model.Resources{
 		Routes:  make(map[string]*resourcev1.Route, len(parsed.Routes)),

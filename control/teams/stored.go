@@ -15,8 +15,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// A revision with teams or assertions stores a header and a JoinedConfig instead of a config file. No valid config starts
-// with the header.
+// A revision with teams or assertions stores a header and a JoinedConfig instead of a config file.
+// No valid config starts with the header.
 const (
 	headerPrefix = "\x00pyserve teams "
 	header       = headerPrefix + "1\n"

@@ -90,9 +90,10 @@ type Options struct {
 	// Token is an optional join token, used to enroll again after an ephemeral node was unregistered, or
 	// after a control node lost its data and created a new cluster.
 	Token string
-	// OwnToken is set if Controls is a control node in this process. It returns a join token for a node that this
-	// control node does not accept, or the reason why the node must not enroll. keyHash is the SHA-256 hash of the
-	// node's public key, or nil for a [DegradedIdentity], which Run then replaces.
+	// OwnToken is set if Controls is a control node in this process. It returns a join token for a
+	// node that this control node does not accept, or the reason why the node must not enroll.
+	// keyHash is the SHA-256 hash of the node's public key, or nil for a [DegradedIdentity], which
+	// Run then replaces.
 	OwnToken func(ctx context.Context, keyHash []byte) (string, error)
 	// Logger is required.
 	Logger *slog.Logger
@@ -428,7 +429,8 @@ func plainError(err error) error {
 
 // compile prepares a generation from a bundle. On failure, it returns the reasons for rejecting the bundle.
 func (a *Agent) compile(
-	release *fleetv1.Release, b *bundle.Bundle, prepare func(*fleetv1.Release, *bundle.Bundle) (*node.Generation, error),
+	release *fleetv1.Release, b *bundle.Bundle,
+	prepare func(*fleetv1.Release, *bundle.Bundle) (*node.Generation, error),
 ) (*node.Generation, []*fleetv1.Refusal) {
 	if d := a.options.Docker; d != nil {
 		if err := d.CheckBundle(b); err != nil {

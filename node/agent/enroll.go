@@ -226,8 +226,8 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	return id, id.save(o.DataDir)
 }
 
-// enrollAgain registers a node that its cluster no longer accepts, such as an ephemeral node after an outage. The
-// node keeps its key, which signs its gossip messages.
+// enrollAgain registers a node that its cluster no longer accepts, such as an ephemeral node after
+// an outage. The node keeps its key, which signs its gossip messages.
 func (a *Agent) enrollAgain(ctx context.Context, control *established, token string) error {
 	old := a.identity.Load()
 	request, err := old.request()
@@ -243,7 +243,8 @@ func (a *Agent) enrollAgain(ctx context.Context, control *established, token str
 	a.identity.Store(fresh)
 	a.certificateRejected = false
 	if a.options.Ephemeral {
-		a.options.Logger.Info("re-enrolled after the control node unregistered this ephemeral node", "control", control.Address)
+		a.options.Logger.Info("re-enrolled after the control node unregistered this ephemeral node",
+			"control", control.Address)
 	}
 	return nil
 }

@@ -159,7 +159,8 @@ func (id *Identity) save(dataDir string) error {
 		return fmt.Errorf("encode node identity: %w", err)
 	}
 	// The write is synced, since a node that loses its identity needs a new token.
-	if err := datafile.WriteFile(filepath.Join(dataDir, IdentityFile), append(indented.Bytes(), '\n')); err != nil {
+	if err := datafile.WriteFile(filepath.Join(dataDir, IdentityFile),
+		append(indented.Bytes(), '\n')); err != nil {
 		return fmt.Errorf("write node identity: %w", err)
 	}
 	return nil

@@ -235,9 +235,10 @@ func (c *client) isOwnHost(from, to *url.URL) bool {
 		return false
 	}
 	host := strings.ToLower(to.Hostname())
-	return strings.EqualFold(from.Hostname(), host) || slices.ContainsFunc(c.listeners, func(l *report.Listener) bool {
-		return l.Table != nil && l.Table.Routes.HasHost([]byte(host))
-	})
+	return strings.EqualFold(from.Hostname(), host) ||
+		slices.ContainsFunc(c.listeners, func(l *report.Listener) bool {
+			return l.Table != nil && l.Table.Routes.HasHost([]byte(host))
+		})
 }
 
 // text converts s to valid UTF-8, as protobuf strings require.

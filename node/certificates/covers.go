@@ -32,7 +32,8 @@ func (s *Selector) Covers(host string) bool {
 	})
 }
 
-// IsLocal reports whether the local CA certifies host if a route names it. It does so before a revision is activated.
+// IsLocal reports whether the local CA certifies host if a route names it. It does so before a
+// revision is activated.
 func (s *Selector) IsLocal(host string) bool {
 	return s.settings.LocalCA != nil && model.LocalCAPermits(s.settings.LocalCA.GetDomains(), host)
 }

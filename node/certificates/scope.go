@@ -83,8 +83,8 @@ func (s *Selector) assigned(host string) []*Certificate {
 	return all
 }
 
-// isAssignedByListener reports whether the scopes that match host name the listener. ACME does not replace their
-// certificates.
+// isAssignedByListener reports whether the scopes that match host name the listener. ACME does not
+// replace their certificates.
 func (s *Selector) isAssignedByListener(host string) bool {
 	scopes := s.files.scopesFor(s.settings.Listener, host)
 	return len(scopes) > 0 && len(scopes[0].listeners) > 0

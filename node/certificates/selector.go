@@ -107,9 +107,9 @@ func (s *Selector) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	return withALPNFallback(s.serve(c, hello, now), hello.SupportedProtos), nil
 }
 
-// find returns the best certificate for a client, or nil if there are none. Files take precedence over ACME, except
-// for [Settings.PreferACME], and ACME over the local CA. A certificate outside its validity period is used only if no
-// other matches the name.
+// find returns the best certificate for a client, or nil if there are none. Files take precedence
+// over ACME, except for [Settings.PreferACME], and ACME over the local CA. A certificate outside
+// its validity period is used only if no other matches the name.
 func (s *Selector) find(hello *tls.ClientHelloInfo, now time.Time) *Certificate {
 	host := strings.ToLower(hello.ServerName)
 	acme, local := s.issued()
@@ -135,8 +135,8 @@ func (s *Selector) find(hello *tls.ClientHelloInfo, now time.Time) *Certificate 
 		return best.certificate
 	}
 
-	// The local CA's certificates are served only for their names, which should stay private, and to clients that
-	// send no name.
+	// The local CA's certificates are served only for their names, which should stay private, and
+	// to clients that send no name.
 	if host != "" {
 		local = issuedSet{}
 	}

@@ -28,7 +28,9 @@ func TestPrecedenceOfSources(t *testing.T) {
 		"local":        ca.Issue(t, "a.test", "file.test", "acme.test", "removed.example"),
 		"local IP":     ca.Issue(t, "10.0.0.1"),
 	}
-	issued := func(name string, local bool) Pair { return Pair{pairs[name].ChainPEM, pairs[name].KeyPEM, local} }
+	issued := func(name string, local bool) Pair {
+		return Pair{pairs[name].ChainPEM, pairs[name].KeyPEM, local}
+	}
 	store := NewStore()
 	err := store.SetIssued([]Pair{
 		issued("acme", false), issued("expired acme", false), issued("local", true), issued("local IP", true),

@@ -90,7 +90,8 @@ func TestPrecheckIsServedForEveryHostWithoutAChallenge(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	for host, want := range map[string]string{"a.example.com": "a.example.com", "b.example.com": model.PrecheckHost} {
+	for host, want := range map[string]string{"a.example.com": "a.example.com",
+		"b.example.com": model.PrecheckHost} {
 		config := s.Config(&tls.ClientHelloInfo{ServerName: host, SupportedProtos: []string{Protocol}})
 		leaf, err := x509.ParseCertificate(config.Certificates[0].Certificate[0])
 		if err != nil {

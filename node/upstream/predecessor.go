@@ -38,8 +38,9 @@ func withoutTiming(c *resourcev1.HealthCheck) *resourcev1.HealthCheck {
 
 // handOver gives a new backend or endpoint its initial verdict. It does nothing if p is nil.
 //
-// The first result of a different probe must decide, so only Unhealthy is kept then, which one success ends. A TCP
-// backend needs no such protection: it receives no connections without a verdict.
+// The first result of a different probe must decide, so only Unhealthy is kept then, which one
+// success ends. A TCP backend needs no such protection: it receives no connections without a
+// verdict.
 func (p *predecessor) handOver(to *Backend) {
 	if p == nil {
 		return

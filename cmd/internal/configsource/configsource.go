@@ -41,7 +41,8 @@ func (c Source) IsSet() bool { return len(c.AllPaths()) > 0 }
 
 func (c Source) String() string { return strings.Join(c.AllPaths(), ", ") }
 
-// Load rereads the config and its variable files. It rejects a team's config, which is only part of a cluster's.
+// Load rereads the config and its variable files. It rejects a team's config, which is only part of
+// a cluster's.
 func (c Source) Load() (*source.Config, error) {
 	loaded, err := source.Load(c.AllPaths(), source.Options{
 		Vars: NonEmpty(c.Vars...), VarFiles: NonEmpty(c.VarFiles...), Getenv: os.Getenv,

@@ -31,7 +31,8 @@ type Options struct {
 	Email    string
 	Dir      string // the data directory
 	LocalCA  bool   // whether the local CA certifies the private names that it can
-	// Editable selects the config of --print-config, which has defaults for further routes and for later changes.
+	// Editable selects the config of --print-config, which has defaults for further routes and for
+	// later changes.
 	Editable bool
 }
 
@@ -242,8 +243,8 @@ func (d *document) encode() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// Fingerprint identifies the flags that generated a config, regardless of the data directory's path. It is stored,
-// so the same flags must keep generating the same text.
+// Fingerprint identifies the flags that generated a config, regardless of the data directory's
+// path. It is stored, so the same flags must keep generating the same text.
 func Fingerprint(data []byte) string {
 	directory := regexp.MustCompile(`(?m)_file: .*/self-signed/`)
 	return fmt.Sprintf("%x", sha256.Sum256(directory.ReplaceAll(data, nil)))

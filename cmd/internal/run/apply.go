@@ -117,7 +117,8 @@ func (a *application) Recv() (*operatorv1.ApplyEvent, error) {
 
 	active := activeOf(a.control)
 	result := &operatorv1.ApplyResult{
-		Outcome: operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, Revision: active.revision, Digest: active.digest,
+		Outcome: operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, Revision: active.revision,
+		Digest: active.digest,
 	}
 	if a.rollout.GetWatch() {
 		result.Outcome = operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED
@@ -133,7 +134,8 @@ func (a *application) receive() (*operatorv1.ApplyEvent, error) {
 		p := e.Problem
 		message := p.GetMessage()
 		if p.GetLine() > 0 {
-			message = a.config.Locate(config.Problem{Line: int(p.GetLine()), Path: p.GetPath(), Message: message}).String()
+			message = a.config.Locate(config.Problem{Line: int(p.GetLine()), Path: p.GetPath(),
+				Message: message}).String()
 		}
 		a.file.logger.Warn(message)
 		a.invalid = a.invalid || !p.GetWarning()
@@ -171,7 +173,8 @@ func (a *application) finish() error {
 	case outcome == operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE:
 		f.logger.Warn("config applied with problems", "revision", revision, "reason", a.result.GetReason())
 	case !a.request.startup || revision > 1:
-		f.logger.Info("config "+report.Outcomes[outcome], "file", f.options.Config.String(), "revision", revision)
+		f.logger.Info("config "+report.Outcomes[outcome], "file", f.options.Config.String(), "revision",
+			revision)
 	}
 	return nil
 }
@@ -241,5 +244,6 @@ func (f *configFile) overrideCommand() string {
 	for _, assignment := range configsource.NonEmpty(c.Vars...) {
 		words = append(words, "--var", shellWord(assignment))
 	}
-	return strings.Join(append(words, "--context", shellPath(filepath.Join(f.options.ControlDir(), control.AdminFile))), " ")
+	return strings.Join(append(words, "--context",
+		shellPath(filepath.Join(f.options.ControlDir(), control.AdminFile))), " ")
 }

@@ -38,7 +38,8 @@ func Reload(ctx context.Context, dataDir string, o ReloadOptions, stdout, stderr
 		case errors.Is(err, fs.ErrPermission):
 			return fmt.Errorf("no access to --data-dir %s; run the command as its owner or as root", dataDir)
 		case !isLocked(filepath.Join(dirs.NodeDir(), "lock")):
-			return fmt.Errorf("no pyserve run is using --data-dir %s; start it, or pass its --data-dir", dataDir)
+			return fmt.Errorf("no pyserve run is using --data-dir %s; start it, or pass its --data-dir",
+				dataDir)
 		case pid != 0 && pid == storeOwner(dirs.ControlDir()):
 			return signalReload(pid, stderr)
 		case time.Now().After(deadline):

@@ -144,7 +144,8 @@ func (f *configFile) load() (*configsource.Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := errors.Join(os.MkdirAll(o.DataDir, 0o700), datafile.WriteFile(o.Config.Main, c.Data)); err != nil {
+		if err := errors.Join(os.MkdirAll(o.DataDir, 0o700),
+			datafile.WriteFile(o.Config.Main, c.Data)); err != nil {
 			return nil, fmt.Errorf("--data-dir %s is not writable: %w", o.DataDir, err)
 		}
 		f.quick.Store(c)

@@ -33,7 +33,9 @@ func TestNeedsApply(t *testing.T) {
 	flags := attempt{Digest: "a", Flags: "f"}
 	renewed := attempt{Digest: "b", Flags: "f"}
 	flagsRefused := attempt{Digest: "a", Flags: "f", Error: "harm", Revision: 2}
-	otherFailed := attempt{Digest: "b", Flags: "g", PreviousFlags: "f", Error: "in use", Revision: 2, Transient: true}
+	otherFailed := attempt{
+		Digest: "b", Flags: "g", PreviousFlags: "f", Error: "in use", Revision: 2, Transient: true,
+	}
 	second, third := activeConfig{revision: 2}, activeConfig{revision: 3}
 
 	for _, c := range []struct {
@@ -68,7 +70,10 @@ func TestNeedsApply(t *testing.T) {
 }
 
 func TestOverrideCommand(t *testing.T) {
-	o := Options{Config: configsource.Source{Main: "/etc/my site.yaml", Paths: []string{"/routes"}, Vars: []string{"a=it's"}}}
+	o := Options{
+		Config: configsource.Source{Main: "/etc/my site.yaml", Paths: []string{"/routes"},
+			Vars: []string{"a=it's"}},
+	}
 	o.DataDir = "/data"
 	want := `pyservectl apply --yes -f '/etc/my site.yaml' -f /routes --var 'a=it'\''s' --context /data/control/admin.yaml`
 	if got := newConfigFile(o, nil).overrideCommand(); got != want {

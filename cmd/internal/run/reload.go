@@ -75,7 +75,9 @@ func listenForReloads(nodeDir string) (l *net.UnixListener, err error) {
 }
 
 // serveReloads passes each client's request to reload, until ctx is done. It then removes the socket.
-func serveReloads(ctx context.Context, l net.Listener, nodeDir string, reload func(context.Context, *request) error) {
+func serveReloads(
+	ctx context.Context, l net.Listener, nodeDir string, reload func(context.Context, *request) error,
+) {
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer os.Remove(filepath.Join(nodeDir, socketFile))
@@ -96,7 +98,9 @@ func serveReloads(ctx context.Context, l net.Listener, nodeDir string, reload fu
 
 func serveReload(ctx context.Context, conn net.Conn, reload func(context.Context, *request) error) {
 	defer conn.Close()
-	r := &request{stdout: eventWriter{conn, false}, stderr: eventWriter{conn, true}, result: make(chan error, 1)}
+	r := &request{
+		stdout: eventWriter{conn, false}, stderr: eventWriter{conn, true}, result: make(chan error, 1),
+	}
 	conn.SetReadDeadline(time.Now().Add(socketTimeout))
 	if json.NewDecoder(io.LimitReader(conn, 4<<10)).Decode(&r.ReloadOptions) != nil {
 		return

@@ -27,7 +27,8 @@ func TestReloadRelaysOutputAndResult(t *testing.T) {
 		dataDir = "."
 	}
 	nodeDir := Options{DataDir: dataDir}.NodeDir()
-	if err := errors.Join(os.MkdirAll(nodeDir, 0o700), os.WriteFile(filepath.Join(nodeDir, socketFile), nil, 0o600)); err != nil {
+	if err := errors.Join(os.MkdirAll(nodeDir, 0o700),
+		os.WriteFile(filepath.Join(nodeDir, socketFile), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	l, err := listenForReloads(nodeDir)

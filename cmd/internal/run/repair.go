@@ -105,7 +105,8 @@ func (p *Process) joinToken(ctx context.Context, keyHash []byte) (string, error)
 	return token, err
 }
 
-// withRemedy adds the remedy for corrupt files to an error of the control node, unless the cause is the machine.
+// withRemedy adds the remedy for corrupt files to an error of the control node, unless the cause is
+// the machine.
 func (p *Process) withRemedy(err error) error {
 	errno, isSystem := errors.AsType[syscall.Errno](err)
 	isMachine := errors.As(err, new(listenError)) || isSystem && errno != syscall.ENOENT && errno != syscall.EIO

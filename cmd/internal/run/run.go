@@ -1,5 +1,6 @@
-// Package run implements pyserve run. It starts a node and its control node in the right order, restarts the
-// control node if it fails, and applies the config file. The caller constructs the two nodes and handles signals.
+// Package run implements pyserve run. It starts a node and its control node in the right order,
+// restarts the control node if it fails, and applies the config file. The caller constructs the two
+// nodes and handles signals.
 package run
 
 import (
@@ -199,7 +200,9 @@ func (p *Process) start(ctx context.Context) (err error) {
 		}
 	}
 
-	options := NodeOptions{Name: o.Name, Control: o.ControlListen, OwnToken: p.joinToken, ConfigFile: p.file.report}
+	options := NodeOptions{
+		Name: o.Name, Control: o.ControlListen, OwnToken: p.joinToken, ConfigFile: p.file.report,
+	}
 	switch err := p.listen(); {
 	case err == nil:
 		options.Control = p.listeners.GRPC.Addr().String()
@@ -228,7 +231,8 @@ func (p *Process) start(ctx context.Context) (err error) {
 	return err
 }
 
-// listen opens the control node's sockets, so that the node and pyservectl wait for it instead of being refused.
+// listen opens the control node's sockets, so that the node and pyservectl wait for it instead of
+// being refused.
 func (p *Process) listen() (err error) {
 	o := &p.options
 	if o.Predecessor == nil {
@@ -359,7 +363,8 @@ func (p *Process) checkServing(ctx context.Context, c *Control, fileErr error) {
 		}
 		// The node may reject its own copy, and yet accept the control node's, which comes with its sites.
 		for _, n := range status.GetNodes() {
-			if n.GetName() == p.options.Name && n.NodeState() == operatorv1.NodeRejected && p.node.Agent.RefusedOffer() {
+			if n.GetName() == p.options.Name && n.NodeState() == operatorv1.NodeRejected &&
+				p.node.Agent.RefusedOffer() {
 				reason = fmt.Errorf("cannot serve the stored config: %s", n.GetNote())
 				wanted, _ = c.Revisions.Of("").Resources() // only improves the message
 			}

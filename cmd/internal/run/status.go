@@ -76,10 +76,11 @@ func (f *configFile) monitor(ctx context.Context, c *control.Control) {
 // canReread reports whether the config may have changed, and is safe to read again, unlike a pipe.
 func (f *configFile) canReread() bool {
 	source := f.options.Config
-	return !f.isGenerated() && !slices.ContainsFunc(append(source.AllPaths(), source.VarFiles...), func(path string) bool {
-		info, err := os.Stat(path)
-		return err == nil && !info.IsDir() && !info.Mode().IsRegular()
-	})
+	return !f.isGenerated() && !slices.ContainsFunc(append(source.AllPaths(), source.VarFiles...),
+		func(path string) bool {
+			info, err := os.Stat(path)
+			return err == nil && !info.IsDir() && !info.Mode().IsRegular()
+		})
 }
 
 func activeRevision(c *control.Control) uint64 {
@@ -95,7 +96,8 @@ func (f *configFile) publish(c *control.Control, config *configsource.Config) {
 	if config != nil {
 		next.digest = config.Digest()
 	}
-	changed := f.status.Load() == nil || next.digest != f.comparison.digest || next.revision != f.comparison.revision
+	changed := f.status.Load() == nil || next.digest != f.comparison.digest ||
+		next.revision != f.comparison.revision
 	if changed {
 		next.notice = f.describeDifference(c, config, next.revision)
 	}
@@ -118,7 +120,9 @@ func (f *configFile) publish(c *control.Control, config *configsource.Config) {
 }
 
 // describeDifference returns the notice for a config, or "" if it equals the cluster's active config.
-func (f *configFile) describeDifference(c *control.Control, config *configsource.Config, revision uint64) string {
+func (f *configFile) describeDifference(
+	c *control.Control, config *configsource.Config, revision uint64,
+) string {
 	source := f.options.Config.String()
 	if config == nil {
 		return fmt.Sprintf("%s differs from revision %d, and is invalid or unreadable; for details, run %s",

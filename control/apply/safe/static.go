@@ -124,7 +124,8 @@ type certificateChange struct {
 
 // compareCertificates returns nil if the change can take no certificate away.
 func (c *Change) compareCertificates(now time.Time) *certificateChange {
-	sameIssuers := (c.before.ACME == nil) == (c.after.ACME == nil) && equal(c.before.LocalCA(), c.after.LocalCA())
+	sameIssuers := (c.before.ACME == nil) == (c.after.ACME == nil) &&
+		equal(c.before.LocalCA(), c.after.LocalCA())
 	if !c.certificatesChanged && sameIssuers || !c.hasTLS {
 		return nil
 	}

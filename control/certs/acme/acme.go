@@ -1,6 +1,6 @@
-// Package acme obtains and renews the cluster's certificates from ACME CAs (RFC 8555). The leader runs one [Engine],
-// which stores an order's progress before each step so that a new leader can resume it. The same engine schedules the
-// certificates of the local CA.
+// Package acme obtains and renews the cluster's certificates from ACME CAs (RFC 8555). The leader
+// runs one [Engine], which stores an order's progress before each step so that a new leader can
+// resume it. The same engine schedules the certificates of the local CA.
 //
 // The package stores challenges and certificates. Its caller decides which names need a certificate and delivers the
 // stored entries to the nodes.
@@ -33,7 +33,8 @@ const (
 type Settings struct {
 	// Names lists the domain names that need a certificate. Each name gets a separate certificate.
 	Names []string
-	// Replacements holds further names, which a certificate file covers. Each needs a certificate once it is due.
+	// Replacements holds further names, which a certificate file covers. Each needs a certificate
+	// once it is due.
 	Replacements map[string]model.Replacement
 	// Local is nil unless the local CA is enabled.
 	Local *Local

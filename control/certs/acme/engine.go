@@ -28,7 +28,8 @@ type Engine struct {
 	wake      chan struct{} // capacity 1
 
 	tokenMu sync.Mutex // serializes creating the pre-check token
-	// recordCheckMu serializes dns-01 pre-checks, which would otherwise queue ahead of orders at the DNS provider.
+	// recordCheckMu serializes dns-01 pre-checks, which would otherwise queue ahead of orders at
+	// the DNS provider.
 	recordCheckMu longlock.Mutex
 
 	mu           sync.Mutex // guards the fields below and the values of names
@@ -87,7 +88,8 @@ func New(o Options) *Engine {
 // node loses leadership. Run may be called again after it returns.
 func (e *Engine) Run(ctx context.Context) { e.run(ctx, false) }
 
-// RunLocal is like [Engine.Run], but handles only the names of the local CA. It contacts no ACME server or DNS provider.
+// RunLocal is like [Engine.Run], but handles only the names of the local CA. It contacts no ACME
+// server or DNS provider.
 func (e *Engine) RunLocal(ctx context.Context) { e.run(ctx, true) }
 
 func (e *Engine) run(ctx context.Context, onlyLocal bool) {

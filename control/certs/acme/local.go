@@ -69,8 +69,9 @@ func (j *job) renewLocal(ctx context.Context) error {
 	return j.orderEntry.write(ctx, nil)
 }
 
-// IssueLocal stores the missing or due certificates of l, whose names need not be in the settings yet. It leaves ACME
-// certificates alone, because the active config may need them, and skips names that the CA cannot certify.
+// IssueLocal stores the missing or due certificates of l, whose names need not be in the settings
+// yet. It leaves ACME certificates alone, because the active config may need them, and skips names
+// that the CA cannot certify.
 func (e *Engine) IssueLocal(ctx context.Context, l *Local) error {
 	stored := 0
 	for range e.options.Store.All(CertificatePrefix) {

@@ -69,14 +69,16 @@ func (h *fakeHosts) RoundTrip(r *http.Request) (*http.Response, error) {
 	h.mu.Unlock()
 	switch r.URL.Hostname() {
 	case atBalancer:
-		if c := h.challenge(); c.GetType() == HTTP01 && strings.HasSuffix(r.URL.Path, "/acme-challenge/"+c.GetToken()) {
+		if c := h.challenge(); c.GetType() == HTTP01 &&
+			strings.HasSuffix(r.URL.Path, "/acme-challenge/"+c.GetToken()) {
 			return respond(r, 200, "text/plain", strings.NewReader(c.GetKeyAuthorization()+"\n")), nil
 		}
 		return nil, errors.New("wrong token")
 	case atStranger, atStranger6:
 		return respond(r, 200, "text/plain", strings.NewReader(r.URL.Path)), nil
 	case atRedirect:
-		return respond(r, 302, "text/plain", http.NoBody, "Location", strings.Replace(h.location, "PATH", r.URL.Path, 1)), nil
+		return respond(r, 302, "text/plain", http.NoBody, "Location",
+			strings.Replace(h.location, "PATH", r.URL.Path, 1)), nil
 	}
 	<-r.Context().Done()
 	return nil, r.Context().Err()
@@ -88,9 +90,12 @@ func (h *fakeHosts) challenge() *fleetv1.Challenge {
 	return c
 }
 
-func (h *fakeHosts) handshake(_ context.Context, address netip.AddrPort, serverName string) (*x509.Certificate, error) {
+func (h *fakeHosts) handshake(
+	_ context.Context, address netip.AddrPort, serverName string,
+) (*x509.Certificate, error) {
 	at := address.Addr().String()
-	if c := h.challenge(); c.GetType() == TLSALPN01 && (at == atBalancer || at == atOldNode && serverName == checkName) {
+	if c := h.challenge(); c.GetType() == TLSALPN01 &&
+		(at == atBalancer || at == atOldNode && serverName == checkName) {
 		digest := sha256.Sum256([]byte(c.GetKeyAuthorization()))
 		return &x509.Certificate{Raw: digest[:]}, nil
 	}
@@ -207,7 +212,8 @@ func TestPrecheckFollowsRedirects(t *testing.T) {
 }
 
 func TestPrecheckOfTLSALPN(t *testing.T) {
-	for address, pass := range map[string]bool{atBalancer: true, atOldNode: true, atNode: true, atStranger: false} {
+	for address, pass := range map[string]bool{atBalancer: true, atOldNode: true, atNode: true,
+		atStranger: false} {
 		testenv.Bubble(t, func(t *testing.T) {
 			f, hosts := withList(t, newFakeCA(), shop)
 			hosts.point(shop, address)
@@ -251,7 +257,8 @@ func TestPrecheckOfDNS(t *testing.T) {
 		e := New(offline(t, nil).options)
 		e.options.dns = fakeDNS{systemResolver: {}}
 		provider := &fakeProvider{err: c.err}
-		err := e.checkRecord(t.Context(), "shop.example.com", Settings{DNS: DNSSettings{Provider: provider, Zone: c.zone}})
+		err := e.checkRecord(t.Context(), "shop.example.com",
+			Settings{DNS: DNSSettings{Provider: provider, Zone: c.zone}})
 		if pass := err == nil; pass != c.pass {
 			t.Errorf("%s: passed = %v, want %v", c.about, pass, c.pass)
 		}

@@ -20,7 +20,8 @@ import (
 const (
 	// maxRedirects is the number of redirects that Let's Encrypt follows.
 	maxRedirects = 10
-	// maxTokenResponse limits the response body, in bytes. Whitespace may follow the token (RFC 8555 section 8.3).
+	// maxTokenResponse limits the response body, in bytes. Whitespace may follow the token (RFC
+	// 8555 section 8.3).
 	maxTokenResponse = 128
 )
 
@@ -152,8 +153,8 @@ func portOf(u *url.URL) uint16 {
 type hostNetwork interface {
 	// lookup resolves a name through resolver (host:port), or through the system's resolver if that is empty.
 	lookup(ctx context.Context, resolver, name string) ([]netip.Addr, error)
-	// handshake returns the certificate of an acme-tls/1 handshake, or nil if the handshake fails. It returns an
-	// error if it cannot connect.
+	// handshake returns the certificate of an acme-tls/1 handshake, or nil if the handshake fails.
+	// It returns an error if it cannot connect.
 	handshake(ctx context.Context, address netip.AddrPort, serverName string) (*x509.Certificate, error)
 	http.RoundTripper
 }
@@ -168,7 +169,9 @@ func (systemNetwork) lookup(ctx context.Context, resolver, name string) ([]netip
 	return r.LookupNetIP(ctx, "ip", name+".") // the dot bypasses the search domains
 }
 
-func (systemNetwork) handshake(ctx context.Context, address netip.AddrPort, serverName string) (*x509.Certificate, error) {
+func (systemNetwork) handshake(
+	ctx context.Context, address netip.AddrPort, serverName string,
+) (*x509.Certificate, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address.String())
 	if err != nil {
 		return nil, err
@@ -185,8 +188,8 @@ func (systemNetwork) handshake(ctx context.Context, address netip.AddrPort, serv
 	return client.ConnectionState().PeerCertificates[0], nil
 }
 
-// RoundTrip sends a request directly, on its own connection. Like a CA, it accepts any certificate: the name may
-// not have one yet.
+// RoundTrip sends a request directly, on its own connection. Like a CA, it accepts any certificate:
+// the name may not have one yet.
 func (systemNetwork) RoundTrip(r *http.Request) (*http.Response, error) {
 	t := &http.Transport{
 		DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10,

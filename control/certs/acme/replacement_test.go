@@ -37,7 +37,9 @@ func TestFailedReplacementIsCoveredUntilTheFileExpires(t *testing.T) {
 		ca := newFakeCA()
 		ca.validate = func(string) bool { return false }
 		f := withFakeCAs(t, nil, ca)
-		f.settings.Replacements = map[string]model.Replacement{"a.example.com": {Expires: time.Now().Add(2 * day)}}
+		f.settings.Replacements = map[string]model.Replacement{
+			"a.example.com": {Expires: time.Now().Add(2 * day)},
+		}
 		e, _ := f.run()
 
 		for _, covered := range []bool{true, false} {

@@ -212,14 +212,16 @@ func addWithinLimit(known map[string]need, names []string, as need) {
 	}
 }
 
-// addListed adds a list's names to known. An incomplete list also claims every stored name that is not yet retired.
+// addListed adds a list's names to known. An incomplete list also claims every stored name that is
+// not yet retired.
 func (e *Engine) addListed(known map[string]need, list *List) {
 	addWithinLimit(known, list.Names, listed)
 	if list.Complete {
 		return
 	}
 	for name, need := range known {
-		if need == unneeded && !strings.HasPrefix(name, "*.") && e.retireAt(name).IsZero() && !e.hasLocal(name) {
+		if need == unneeded && !strings.HasPrefix(name, "*.") && e.retireAt(name).IsZero() &&
+			!e.hasLocal(name) {
 			known[name] = listed
 		}
 	}

@@ -67,7 +67,9 @@ func isTXT(value string) func(cloudflareRecord) bool {
 // call leaves a mix of two sets, so only an address that is in none of the sets is foreign.
 //
 // If the name has a proxied address, new records are proxied too. Otherwise they would reveal the origin.
-func (c cloudflare) Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error {
+func (c cloudflare) Replace(
+	ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr,
+) error {
 	z, records, err := c.lookup(ctx, name)
 	if err != nil {
 		return err
@@ -92,7 +94,9 @@ func (c cloudflare) Replace(ctx context.Context, name string, family Family, nex
 		return &ForeignRecordError{name, foreign}
 	}
 
-	added := cloudflareRecord{Type: string(family), Name: name, TTL: int(max(next.TTL, model.MinCloudflareTTL) / time.Second)}
+	added := cloudflareRecord{
+		Type: string(family), Name: name, TTL: int(max(next.TTL, model.MinCloudflareTTL) / time.Second),
+	}
 	if slices.ContainsFunc(records, func(r cloudflareRecord) bool { return r.Proxied }) {
 		added.Proxied, added.TTL = true, automaticTTL
 	}
@@ -121,7 +125,8 @@ func (c cloudflare) lookup(ctx context.Context, name string) (cloudflareZone, []
 
 	var records []cloudflareRecord
 	query := url.Values{"name": {name}, "per_page": {"1000"}}
-	if _, err := c.api.call(ctx, c.token, http.MethodGet, z.recordsPath()+"?"+query.Encode(), nil, &records); err != nil {
+	if _, err := c.api.call(ctx, c.token, http.MethodGet, z.recordsPath()+"?"+query.Encode(), nil,
+		&records); err != nil {
 		return z, nil, fmt.Errorf("list the records of %s at Cloudflare: %w", name, err)
 	}
 	return z, records, nil

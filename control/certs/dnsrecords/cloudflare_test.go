@@ -51,7 +51,8 @@ func TestCloudflareAddresses(t *testing.T) {
 	}
 	for _, name := range []string{"example.org", "www.example.org", "*.example.org"} {
 		api := cloudflaretest.Start(t, "")
-		c, ctx, record := NewCloudflareAPI(api.Transport).Provider(cloudflaretest.Token), t.Context(), name+" 60 A 192.0.2."
+		c, ctx, record := NewCloudflareAPI(api.Transport).Provider(cloudflaretest.Token), t.Context(),
+			name+" 60 A 192.0.2."
 		wantCloudflareRecords(t, api, c.Replace(ctx, name, IPv4, set(1, 2)), record+"1", record+"2")
 
 		api.LimitWrites(1)
@@ -70,7 +71,8 @@ func TestCloudflareAddresses(t *testing.T) {
 	} {
 		api := cloudflaretest.Start(t, "", foreign)
 		before := api.Records()
-		err := NewCloudflareAPI(api.Transport).Provider(cloudflaretest.Token).Replace(t.Context(), foreign.Name, IPv4, set(1))
+		err := NewCloudflareAPI(api.Transport).Provider(cloudflaretest.Token).Replace(t.Context(),
+			foreign.Name, IPv4, set(1))
 		if e, ok := errors.AsType[*ForeignRecordError](err); !ok || e.Records[0] != foreign.Type+" "+foreign.Content {
 			t.Errorf("with %+v: got %v, want a ForeignRecordError", foreign, err)
 		}

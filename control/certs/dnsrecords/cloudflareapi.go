@@ -30,8 +30,8 @@ const (
 // listings for an account of any size.
 const zonePageLifetime = 10 * time.Second
 
-// CloudflareAPI paces the calls to Cloudflare's API and caches zones. All providers of a process must share one,
-// because the rate limit applies to the user, who may have several tokens.
+// CloudflareAPI paces the calls to Cloudflare's API and caches zones. All providers of a process
+// must share one, because the rate limit applies to the user, who may have several tokens.
 type CloudflareAPI struct {
 	client *http.Client
 
@@ -54,7 +54,9 @@ func (z cloudflareZone) recordsPath() string { return "/zones/" + z.ID + "/dns_r
 
 // NewCloudflareAPI returns a client that sends its requests through transport.
 func NewCloudflareAPI(transport http.RoundTripper) *CloudflareAPI {
-	return &CloudflareAPI{client: &http.Client{Transport: transport, Timeout: 30 * time.Second}, zones: map[string]zoneList{}}
+	return &CloudflareAPI{
+		client: &http.Client{Transport: transport, Timeout: 30 * time.Second}, zones: map[string]zoneList{},
+	}
 }
 
 // Provider returns a provider that authenticates with an API token.
@@ -85,7 +87,8 @@ func (a *CloudflareAPI) listZones(ctx context.Context, token string) (zoneList, 
 	byName := map[string]cloudflareZone{}
 	for page := 1; ; page++ {
 		var zones []cloudflareZone
-		pages, err := a.call(ctx, token, http.MethodGet, fmt.Sprint("/zones?per_page=50&page=", page), nil, &zones)
+		pages, err := a.call(ctx, token, http.MethodGet, fmt.Sprint("/zones?per_page=50&page=", page),
+			nil, &zones)
 		if err != nil {
 			return zoneList{}, err
 		}
@@ -114,8 +117,11 @@ func (a *CloudflareAPI) awaitTurn(ctx context.Context) error {
 	return backoff.Sleep(ctx, wait)
 }
 
-// call sends content as JSON and decodes the result. Both may be nil. It returns the number of pages of a listing.
-func (a *CloudflareAPI) call(ctx context.Context, token, method, path string, content, result any) (pages int, err error) {
+// call sends content as JSON and decodes the result. Both may be nil. It returns the number of
+// pages of a listing.
+func (a *CloudflareAPI) call(
+	ctx context.Context, token, method, path string, content, result any,
+) (pages int, err error) {
 	var body []byte
 	if content != nil {
 		if body, err = json.Marshal(content); err != nil {

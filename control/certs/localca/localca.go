@@ -44,7 +44,8 @@ func Create(domains []string, now time.Time) (*storev1.LocalCa, error) {
 	slices.Sort(domains)
 	template := &x509.Certificate{
 		// Trust stores look CAs up by name, so each needs a different one.
-		Subject:   pkix.Name{Organization: []string{"PyServe"}, CommonName: "PyServe local CA " + rand.Text()[:8]},
+		Subject: pkix.Name{Organization: []string{"PyServe"},
+			CommonName: "PyServe local CA " + rand.Text()[:8]},
 		NotBefore: now.Add(-backdate),
 		NotAfter:  now.Add(caLifetime),
 
@@ -110,7 +111,8 @@ func (ca *CA) Check(name string, now time.Time) error {
 		return fmt.Errorf("the local CA is not valid before %s: correct the control node's clock, or %s",
 			c.NotBefore.UTC().Format(time.RFC3339), rotate)
 	case now.Add(leafLifetime).After(c.NotAfter):
-		return fmt.Errorf("the local CA is valid only until %s: %s", c.NotAfter.UTC().Format(time.DateOnly), rotate)
+		return fmt.Errorf("the local CA is valid only until %s: %s",
+			c.NotAfter.UTC().Format(time.DateOnly), rotate)
 	}
 	return nil
 }
@@ -146,7 +148,8 @@ func (ca *CA) Issue(name string, now time.Time) (*fleetv1.IssuedCertificate, err
 		return nil, fmt.Errorf("sign a certificate for %s: %w", name, err)
 	}
 	return &fleetv1.IssuedCertificate{
-		Names: template.DNSNames, ChainPem: encode("CERTIFICATE", der), KeyPem: encode("PRIVATE KEY", keyDER), Local: true,
+		Names: template.DNSNames, ChainPem: encode("CERTIFICATE", der),
+		KeyPem: encode("PRIVATE KEY", keyDER), Local: true,
 	}, nil
 }
 

@@ -44,8 +44,10 @@ func TestClientsTrustPrivateNames(t *testing.T) {
 	now := time.Now()
 	ca, other := newCA(t, now, "corp.example.com"), newCA(t, now)
 	for _, name := range []string{
-		"localhost", "a.localhost", "app.test", "*.app.test", "db.internal", "nas.lan", "pi.local", "a.home.arpa",
-		"corp.example.com", "a.b.corp.example.com", "10.1.2.3", "172.31.0.1", "192.168.1.1", "127.0.0.1", "::1", "fd00::1",
+		"localhost", "a.localhost", "app.test", "*.app.test", "db.internal", "nas.lan", "pi.local",
+		"a.home.arpa",
+		"corp.example.com", "a.b.corp.example.com", "10.1.2.3", "172.31.0.1", "192.168.1.1",
+		"127.0.0.1", "::1", "fd00::1",
 	} {
 		m, err := ca.Issue(name, now)
 		if err != nil {
@@ -112,7 +114,8 @@ func TestUnusableCANamesTheRemedy(t *testing.T) {
 		"not valid before":     ca.Check("a.test", now.Add(-2*backdate)),
 		"valid only until":     ca.Check("a.test", now.Add(caLifetime-leafLifetime/2)),
 	} {
-		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "keys rotate local-ca") {
+		if err == nil || !strings.Contains(err.Error(), want) ||
+			!strings.Contains(err.Error(), "keys rotate local-ca") {
 			t.Errorf("got %v, want %q and the remedy", err, want)
 		}
 	}

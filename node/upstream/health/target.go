@@ -80,12 +80,13 @@ func (t *target) prepareHTTP(c *resourcev1.HealthCheck) {
 // probeHost returns the Host header of b's probes.
 func probeHost(b *upstream.Backend) string { return cmp.Or(b.Spec().Check.GetHost(), b.Authority()) }
 
-// statusFailure describes an unexpected status. For a 4xx it names the probe's Host, which differs from the Host
-// of requests under preserve_host, and which applications such as Django validate.
+// statusFailure describes an unexpected status. For a 4xx it names the probe's Host, which differs
+// from the Host of requests under preserve_host, and which applications such as Django validate.
 func statusFailure(b *upstream.Backend, status int, expected string) failure {
 	reason := fmt.Sprintf("status %d, expected %s", status, expected)
 	if status/100 == 4 {
-		reason += fmt.Sprintf(" (sent Host: %s; set health_check.host if the backend requires another)", probeHost(b))
+		reason += fmt.Sprintf(" (sent Host: %s; set health_check.host if the backend requires another)",
+			probeHost(b))
 	}
 	return failure(reason)
 }

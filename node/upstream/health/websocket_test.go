@@ -72,7 +72,8 @@ func TestWebSocketProbeSendsTheConfiguredRequest(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { got <- r; w.WriteHeader(403) }))
 	defer s.Close()
 	address := s.Listener.Addr().String()
-	if reason := try(t, address, webSocketCheck(""), nil); reason != "status 403, expected 101"+hostHint(address) {
+	if reason := try(t, address, webSocketCheck(""),
+		nil); reason != "status 403, expected 101"+hostHint(address) {
 		t.Error(reason)
 	}
 	r := <-got

@@ -28,10 +28,12 @@ type assertionResult struct {
 func (v *ApplyView) recordAssertions(m *operatorv1.AssertionResults) {
 	v.result.Assertions = nil
 	for _, r := range m.GetResults() {
-		p := problemsOf(v.source, &operatorv1.Problem{Line: r.GetLine(), Path: r.GetPath(), Message: r.Describe()})[0]
+		failure := &operatorv1.Problem{Line: r.GetLine(), Path: r.GetPath(), Message: r.Describe()}
+		p := problemsOf(v.source, failure)[0]
 		v.result.Assertions = append(v.result.Assertions, assertionResult{
 			URL: r.GetUrl(), OK: r.GetFailure() == "", Status: r.GetStatus(), Reason: r.GetFailure(),
-			File: p.File, Line: p.Line, Route: r.GetRoute(), Backend: r.GetBackend(), Node: r.GetNode(), failure: p,
+			File: p.File, Line: p.Line, Route: r.GetRoute(), Backend: r.GetBackend(), Node: r.GetNode(),
+			failure: p,
 		})
 	}
 }
@@ -101,7 +103,8 @@ func showTest(f output.Format, v *ApplyView, r *operatorv1.ApplyResult) error {
 func (v *ApplyView) printAssertions() {
 	for _, r := range v.result.Assertions {
 		if r.OK {
-			fmt.Fprintf(v.out, "%s   %s (%d)\n", v.paint.Paint(output.Green, "ok"), output.Printable(r.URL), r.Status)
+			fmt.Fprintf(v.out, "%s   %s (%d)\n", v.paint.Paint(output.Green, "ok"),
+				output.Printable(r.URL), r.Status)
 			continue
 		}
 		fmt.Fprint(v.out, v.paint.Paint(output.Red, "FAIL"), " ")

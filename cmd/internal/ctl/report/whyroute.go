@@ -122,8 +122,9 @@ func findRoute(ctx context.Context, c *client.Conn, target string) (*operatorv1.
 	return routes[at], nil
 }
 
-// responseReason returns a node's explanation of a route's response to target or, if target is the route's name, to
-// the route's own path. It returns "" if no node explains a request that selects the route.
+// responseReason returns a node's explanation of a route's response to target or, if target is the
+// route's name, to the route's own path. It returns "" if no node explains a request that selects
+// the route.
 func responseReason(ctx context.Context, c *client.Conn, r *operatorv1.RouteSummary, target string) string {
 	own := r.GetPath()
 	if hosts := r.GetHosts(); len(hosts) > 0 {

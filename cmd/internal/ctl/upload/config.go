@@ -47,7 +47,8 @@ func Config(
 
 // Send sends the options, a config and its files, and closes the stream for sending.
 func Send(
-	stream operatorv1.Operator_ApplyClient, o *operatorv1.ApplyOptions, document []byte, files map[string][]byte,
+	stream operatorv1.Operator_ApplyClient, o *operatorv1.ApplyOptions, document []byte,
+	files map[string][]byte,
 ) error {
 	requests := []*operatorv1.ApplyRequest{{Message: &operatorv1.ApplyRequest_Options{Options: o}}}
 	for _, part := range Parts(document, files) {
