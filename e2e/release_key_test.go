@@ -131,6 +131,10 @@ func TestCommandsAfterATheft(t *testing.T) {
 				t.Fatal("there are no tokens")
 			}
 		}
+		if slices.Contains(args, "local-ca") { // the guide says to skip it
+			c.ctl(args[1:]...).must(t, 1, "the cluster has no local CA")
+			continue
+		}
 		c.ctl(args[1:]...).must(t, 0)
 	}
 	for _, command := range []string{"ca", "token", "gossip", "signing", "storage"} {
