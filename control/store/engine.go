@@ -112,7 +112,7 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 			ServerAddressProvider: layer, Logger: conf.Logger, Stream: layer,
 			MaxPool: maxPooledConns, MaxRPCsInFlight: 1, Timeout: rpcTimeout, MsgpackUseNewTimeFormat: true,
 		})
-		over = e.conns
+		over = yieldingTransport{e.conns, r.storage, 4 * conf.ElectionTimeout}
 	}
 	r.machine.resetDelivered()
 	var err error
@@ -137,6 +137,23 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 		e.group.Go(func() { r.saveCommittedLoop(e) })
 	}
 	return e, nil
+}
+
+// yieldingTransport lets the others win the election after this replica's disk has rejected a write.
+// A full disk may still store a term, so the replica could be elected and step down again and again.
+type yieldingTransport struct {
+	*raft.NetworkTransport
+	storage *storage
+	period  time.Duration // limited, because only a write shows that the disk works again
+}
+
+func (t yieldingTransport) RequestPreVote(
+	id raft.ServerID, to raft.ServerAddress, m *raft.RequestPreVoteRequest, r *raft.RequestPreVoteResponse,
+) error {
+	if t.storage.failedWithin(t.period) {
+		return errors.New("not a candidate, because the disk has rejected a write")
+	}
+	return t.NetworkTransport.RequestPreVote(id, to, m, r)
 }
 
 func (e *engine) observeHeartbeats(o *raft.Observation) {

@@ -105,6 +105,26 @@ func TestNewLeaderIsElectedWhenTheLeaderStops(t *testing.T) {
 	})
 }
 
+func TestReplicaWithAFullDiskYieldsTheElection(t *testing.T) {
+	for range 8 { // the election's winner is random
+		testenv.Bubble(t, func(t *testing.T) {
+			c := newTrio(t, "c1", "c2", "c3")
+			c.commit(map[string]string{"a": "one"}, "one")
+			testenv.Eventually(t, "all logs are equal", func() bool {
+				return c.get("c1").Active() != nil && c.get("c2").Active() != nil && c.get("c3").Active() != nil
+			})
+
+			leader := c.nameOf(c.leader())
+			full := c.get(map[string]string{"c1": "c2", "c2": "c3", "c3": "c1"}[leader])
+			c.stop(leader)
+			full.Replica.storage.recordFailure(errors.New("no space left on device"))
+			if c.leader() == full {
+				t.Error("the replica with the full disk was elected")
+			}
+		})
+	}
+}
+
 func TestLeadershipTransferNeedsNoElectionTimeout(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")

@@ -37,6 +37,7 @@ type storage struct {
 	logger   *slog.Logger
 	closing  chan struct{}
 	failure  atomic.Pointer[DiskError] // nil if the last entry write succeeded
+	failedAt atomic.Int64              // the time of the last failure, in ns since opened
 	clock    func() time.Time          // time.Now, except in tests
 	before   func() error              // Options.BeforeWrite
 	opened   time.Time
@@ -191,8 +192,14 @@ func (s *storage) diskError() error {
 	return nil
 }
 
+// failedWithin reports whether the last write failed, and less than d ago.
+func (s *storage) failedWithin(d time.Duration) bool {
+	return s.failure.Load() != nil && s.age()-time.Duration(s.failedAt.Load()) < d
+}
+
 func (s *storage) recordFailure(err error) error {
 	failure := &DiskError{err}
+	s.failedAt.Store(int64(s.age()))
 	if s.failure.Swap(failure) == nil {
 		s.logger.Error("changes are rejected until the disk accepts writes again", "error", failure)
 	}
