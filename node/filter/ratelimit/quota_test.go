@@ -280,3 +280,20 @@ func TestLateRequestCreatesNoQuota(t *testing.T) {
 		t.Errorf("the reset time fell from %s to %s", before.ResetAfter, after.ResetAfter)
 	}
 }
+
+// A request that waits for forward auth is counted later than it began.
+func TestRequestThatBeganBeforeASyncGetsTheBurst(t *testing.T) {
+	rate := Rate{Requests: 2, Per: 24 * time.Hour, Burst: 2}
+	q, owner := NewQuotas(rate, 100), NewAllocator(rate, 100)
+	q.Allow(1, 1, 0)
+	for _, r := range q.Requests(1, time.Second, nil) {
+		g, _ := owner.Allocate(1, r, time.Second)
+		q.Granted(r, g, time.Second)
+	}
+
+	for i, want := range []bool{true, false} {
+		if _, got := q.Allow(1, 1, time.Second-time.Millisecond); got != want {
+			t.Errorf("request %d: got allowed %v, want %v", i+2, got, want)
+		}
+	}
+}

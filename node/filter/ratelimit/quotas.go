@@ -37,10 +37,12 @@ type Quotas struct {
 type quotaShard struct {
 	mu   sync.Mutex
 	keys map[uint64]localQuota
+	// synced is the time of the last Requests call, to which the owners' replies refer.
+	synced time.Duration
 	// These fields count requests that were rejected, allowed by a grant, allowed by the local share or
 	// headroom, and made for keys beyond maxKeys, respectively.
 	limited, byQuota, byShare, overflow uint64
-	_                                   [16]byte // keeps the next shard off this cache line
+	_                                   [8]byte // keeps the next shard off this cache line
 }
 
 // localQuota is a node's state for one key. It holds no pointers, so the garbage collector skips the map's
@@ -78,6 +80,7 @@ func (q *Quotas) Allow(key uint64, nodes int, now time.Duration) (Result, bool) 
 	s := &q.shards[hash%shards]
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	now = max(now, s.synced) // the request may have begun earlier
 	k, known := s.keys[key]
 	if !known && len(s.keys) >= q.maxKeys {
 		s.overflow++
@@ -152,6 +155,7 @@ func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest)
 	for i := range q.shards {
 		s := &q.shards[i]
 		s.mu.Lock()
+		s.synced = now
 		for key, k := range s.keys {
 			if k.seen == 0 && k.unreported == 0 {
 				if max(k.tat, k.knownTAT, k.expires) <= int64(now) {
