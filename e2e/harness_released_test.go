@@ -44,6 +44,20 @@ func forEachRelease(t *testing.T, test func(t *testing.T, version string, old bi
 	}
 }
 
+// forEachReleaseSince is like forEachRelease, but builds no release before first.
+func forEachReleaseSince(t *testing.T, first string, test func(t *testing.T, old binaries)) {
+	t.Helper()
+	testenv.Long(t, "builds the releases")
+	for _, r := range testenv.Releases(t) {
+		if isAtLeast(t, r.Version, first) {
+			t.Run(r.Version, func(t *testing.T) {
+				t.Parallel()
+				test(t, released(t, r.Version))
+			})
+		}
+	}
+}
+
 // isAtLeast reports whether the release version is first or a later one.
 func isAtLeast(t *testing.T, version, first string) bool {
 	t.Helper()

@@ -9,23 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/oidctest"
 )
-
-// forEachReleaseSince is like forEachRelease, but builds no release before first.
-func forEachReleaseSince(t *testing.T, first string, test func(t *testing.T, old binaries)) {
-	t.Helper()
-	testenv.Long(t, "builds the releases")
-	for _, r := range testenv.Releases(t) {
-		if isAtLeast(t, r.Version, first) {
-			t.Run(r.Version, func(t *testing.T) {
-				t.Parallel()
-				test(t, released(t, r.Version))
-			})
-		}
-	}
-}
 
 // releasedRun is a directory of `pyserve run` that a release has written, with a browser that has
 // logged in through that release.
