@@ -30,7 +30,7 @@ type Synthetic struct {
 	// Port is the listener's port, and ServerName the TLS server name, or "" without TLS.
 	Port       uint16
 	ServerName string
-	// Admit reports whether the request may use the named route. The name is empty if there is none.
+	// Admit reports whether the request may use the named route. The name is empty without a match.
 	Admit func(route string) bool
 	// ForTeam makes rejected credentials count toward the route's rate limit, and omits the causes of
 	// failures in filters, which may be the cluster's.
@@ -105,7 +105,7 @@ type syntheticConn struct {
 	result     SyntheticResult
 }
 
-// attach gives the exchange its own timeouts, and telemetry that nobody reads.
+// attach gives the exchange its own timeouts, and isolated telemetry.
 func (c *syntheticConn) attach(ctx context.Context, isolated *telemetry) (detach func()) {
 	x := c.x
 	x.backend.telemetry, x.backend.upload.telemetry, x.record.telemetry = isolated, isolated, isolated

@@ -92,11 +92,12 @@ func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
 // Admin contexts of pyserve run and pyserve control, in the packaged services and in the container image.
 var (
 	serviceContexts = []string{"var/lib/pyserve/run/control/admin.yaml", "var/lib/pyserve/control/admin.yaml"}
-	imageContexts   = []string{"data/control/admin.yaml", "data/admin.yaml"}
+	imageContexts   = []string{"data/admin.yaml", "data/control/admin.yaml"}
 )
 
-// installedContext returns the admin context of this machine's service or container, or "" if there is none. It
-// does not choose between several, which may belong to different clusters.
+// installedContext returns the admin context of this machine's service or container, or "". Several
+// are an error, since they may belong to different clusters, except that /data/admin.yaml takes
+// precedence within the image: released images select it through PYSERVE_CONTEXT.
 func installedContext(root string) (string, error) {
 	var found, denied []string
 	for _, name := range slices.Concat(serviceContexts, imageContexts) {
@@ -106,6 +107,9 @@ func installedContext(root string) (string, error) {
 			found = append(found, path)
 		case errors.Is(err, fs.ErrPermission) && slices.Contains(serviceContexts, name):
 			denied = append(denied, path)
+		}
+		if name == imageContexts[0] && slices.Contains(found, path) {
+			break
 		}
 	}
 

@@ -95,6 +95,8 @@ func TestContextFileOrder(t *testing.T) {
 		put(filepath.Join(s.root, name))
 		check(filepath.Join(s.root, name))
 	}
+	put(filepath.Join(s.root, "data/control/admin.yaml"))
+	check(filepath.Join(s.root, "data/admin.yaml"))
 	put(filepath.Join(s.root, serviceContexts[0]))
 	if _, err := s.contextFile(&warnings); err == nil || !strings.Contains(err.Error(), "choose one") {
 		t.Errorf("with two installed contexts, the error is %v", err)
