@@ -104,7 +104,7 @@ func TestPermissionsOfEachRole(t *testing.T) {
 		conn *grpc.ClientConn
 		role identity.Role
 	}{
-		{s.as(t), anonymous},
+		{nil, anonymous},
 		{s.node(t, "n1"), identity.RoleNode},
 		{s.as(t, *own), identity.RoleControl},
 		{s.user(t, identity.RoleViewer), identity.RoleViewer},
@@ -115,6 +115,9 @@ func TestPermissionsOfEachRole(t *testing.T) {
 	for _, m := range methods() {
 		for _, who := range callers {
 			t.Run(who.role.String()+m.name, func(t *testing.T) {
+				if who.role == anonymous { // a shared connection could outlast anonymousLifetime
+					who.conn = s.as(t)
+				}
 				need := rpcs[m.name].role
 				err := call(t, who.conn, m)
 				switch code := status.Code(err); {
