@@ -93,15 +93,18 @@ func headerEdits(f *gatewayv1.HTTPHeaderFilter) mapping {
 type pathEdit struct {
 	whole               bool
 	prefix, replacement string
+	suffix              string // what follows a whole path, from its separator on
 }
 
-func (b *ruleBuilder) pathEdit(m *gatewayv1.HTTPPathModifier) (pathEdit, error) {
+// pathEdit reads a path modifier. Any of the separators ends a whole path.
+func (b *ruleBuilder) pathEdit(m *gatewayv1.HTTPPathModifier, separators string) (pathEdit, error) {
 	switch {
 	case m == nil:
 		return pathEdit{}, nil
 	case m.ReplaceFullPath != nil:
-		path, err := normalizePath(*m.ReplaceFullPath)
-		return pathEdit{whole: true, replacement: path}, err
+		path, suffix := splitTarget(*m.ReplaceFullPath, separators)
+		path, err := normalizePath(path)
+		return pathEdit{whole: true, replacement: path, suffix: suffix}, err
 	case m.ReplacePrefixMatch == nil:
 		return pathEdit{}, fmt.Errorf("unsupported path modifier %s", m.Type)
 	}
@@ -114,13 +117,17 @@ func (b *ruleBuilder) pathEdit(m *gatewayv1.HTTPPathModifier) (pathEdit, error) 
 }
 
 func (b *ruleBuilder) addRewrite(options mapping, m *gatewayv1.HTTPPathModifier, ofBackend bool) error {
-	edit, err := b.pathEdit(m)
+	edit, err := b.pathEdit(m, "?") // a request has no fragment, so "#" is data
 	switch {
 	case m == nil || err != nil:
 	case ofBackend && (b.options["rewrite"] != nil || b.options["strip_path"] != nil):
 		err = errors.New("a rule and its backendRef cannot both rewrite the path")
 	case edit.whole:
-		options["rewrite"] = mapping{"to": literal(edit.replacement)}
+		var query mapping
+		query, err = queryEdits(strings.TrimPrefix(edit.suffix, "?"))
+		rewrite := mapping{"to": literal(edit.replacement)}
+		setIfAny(rewrite, "query", query)
+		options["rewrite"] = rewrite
 	case ofBackend && edit.prefix != "": // a part has no strip_path; the segments may have parameters
 		segments := strings.Repeat("/[^/]*", strings.Count(edit.prefix, "/"))
 		options["rewrite"] = mapping{"regex": "^" + segments, "to": literal(edit.replacement)}
@@ -142,8 +149,9 @@ type redirect struct {
 }
 
 func (b *ruleBuilder) newRedirect(f *gatewayv1.HTTPRequestRedirectFilter) (*redirect, error) {
-	edit, err := b.pathEdit(f.Path)
+	edit, err := b.pathEdit(f.Path, "?#")
 	edit.replacement = model.EscapeTemplate(strings.ReplaceAll(edit.replacement, "$", "%24")) // nginx variables
+	edit.replacement += redirectSuffix(edit.suffix)
 	return &redirect{f, edit}, err
 }
 

@@ -60,7 +60,6 @@ type listener struct {
 	rejected, unresolved *problem
 	conflicted, overlaps bool
 	nested               bool // a less specific listener covers the hostname
-	hostnames            map[string]*hostSet
 	attachedRoutes       int32
 }
 
@@ -148,7 +147,7 @@ func (p *parent) addListeners(s *snapshot, specs []gatewayv1.Listener) {
 }
 
 func newListener(s *snapshot, p *parent, spec *gatewayv1.Listener) *listener {
-	l := &listener{Listener: spec, parent: p, hostname: string(ptr.Deref(spec.Hostname, "")), hostnames: map[string]*hostSet{}}
+	l := &listener{Listener: spec, parent: p, hostname: string(ptr.Deref(spec.Hostname, ""))}
 	allowed := ptr.Deref(spec.AllowedRoutes, gatewayv1.AllowedRoutes{})
 	namespaces := ptr.Deref(allowed.Namespaces, gatewayv1.RouteNamespaces{})
 	l.admits = s.namespaceFilter(p, ptr.Deref(namespaces.From, gatewayv1.NamespacesFromSame), namespaces.Selector)
@@ -200,6 +199,12 @@ func (l *listener) servesIngressCertificates() bool {
 // but keeps its hostname, so that no other listener takes its requests.
 func (l *listener) programmed() bool {
 	return l.rejected == nil && (!l.terminatesTLS() || len(l.certificates) > 0)
+}
+
+// awaitsCertificate reports whether the listener lacks only a valid Secret that it may reference.
+func (l *listener) awaitsCertificate() bool {
+	return l.rejected == nil && !l.programmed() &&
+		(l.unresolved == nil || l.unresolved.reason != string(gatewayv1.ListenerReasonRefNotPermitted))
 }
 
 func (l *listener) resolveCertificates(s *snapshot) {

@@ -24,6 +24,9 @@ type match struct {
 	specificity int
 	regexSize   int
 	action      *action
+	rule        *ruleInfo
+	calls       *match   // for a GRPCRoute, the same match restricted to gRPC calls
+	samples     *samples // see [match.sampled]
 }
 
 type pathMatch struct {
@@ -31,6 +34,11 @@ type pathMatch struct {
 	path     string
 	fallback bool
 }
+
+func (p pathMatch) isRegex() bool { return p.kind == gatewayv1.PathMatchRegularExpression }
+
+// specificityRadix exceeds the number of headers and of parameters in a match.
+const specificityRadix = 32
 
 // action is what a rule does with a request.
 type action struct {
@@ -76,7 +84,7 @@ func (c *compiler) newMatch(spec *gatewayv1.HTTPRouteMatch) (*match, error) {
 		hosts := strings.NewReplacer(".", `\.`, "*", "[^.]+").Replace(strings.Join(c.hostnames, "|"))
 		headers["host"] = mapping{"regex": "^(?:" + hosts + ")$"}
 	}
-	const radix = 32 // exceeds the number of headers and of parameters
+	const radix = specificityRadix
 	conditions := mapping{}
 	if m.specificity = len(headers)*radix + len(query); spec.Method != nil {
 		conditions["methods"], m.specificity = []any{*spec.Method}, m.specificity+radix*radix

@@ -34,6 +34,7 @@ type binding struct {
 	rules, passthrough *ruleSet
 	sites              []site
 	overLimit          *problem
+	hidden             *problem // warnings about rules whose requests go to other rules
 }
 
 // site is a hostname, possibly empty, on a listener.
@@ -114,9 +115,7 @@ var (
 	noHostname = problemf(gatewayv1.RouteReasonNoMatchingListenerHostname, "no listener matches the route's hostnames")
 	hidesHTTPS = problemf(gatewayv1.ListenerReasonHostnameConflict,
 		"a wildcard covers the hostname of an HTTPS listener on the same port")
-	mixesKinds = problemf(gatewayv1.ListenerReasonHostnameConflict,
-		"an HTTPRoute and a GRPCRoute cannot share a hostname, and the other is older")
-	attachOrder = []*problem{noListener, notAllowed, noHostname, hidesHTTPS, mixesKinds, nil}
+	attachOrder = []*problem{noListener, notAllowed, noHostname, hidesHTTPS, nil}
 )
 
 func (a *attachment) selectListeners(s *snapshot, p *parent) *problem {
@@ -156,53 +155,11 @@ func (l *listener) admit(b *binding) ([]string, *problem) {
 	switch {
 	case len(hosts) == 0, b.kind == kindTLSRoute && hosts[0] == "": // earlier API versions admit TLSRoutes without hostnames
 		return nil, noHostname
-	case l.servesHTTP() && b.reported().valid > 0 && b.ingress == nil: // an Ingress can share a host with either kind
-		return hosts, l.claimHostnames(b.kind, hosts)
 	case !l.servesHTTP() && l.port != nil &&
 		slices.ContainsFunc(hosts, func(h string) bool { return l.port.aboveHTTPS[h] && !l.shadowed(h) }):
 		return nil, hidesHTTPS
 	}
 	return hosts, nil
-}
-
-// hostSet holds the hostnames of one kind of route. It is indexed only once the other kind needs it.
-type hostSet struct {
-	pending      []string
-	exact, above map[string]bool
-}
-
-// intersects reports whether host overlaps a member. The empty hostname only overlaps itself.
-func (s *hostSet) intersects(host string) bool {
-	for _, member := range s.pending {
-		s.exact[member] = true
-		for pattern := range covering(member) {
-			s.above[pattern] = true
-		}
-	}
-	s.pending = nil
-	if host == "" {
-		return s.exact[""]
-	}
-	for pattern := range covering(host) {
-		if pattern != "" && s.exact[pattern] {
-			return true
-		}
-	}
-	return s.above[host]
-}
-
-// claimHostnames enforces that HTTPRoutes and GRPCRoutes do not share hostnames.
-func (l *listener) claimHostnames(kind string, hosts []string) *problem {
-	for other, set := range l.hostnames {
-		if other != kind && slices.ContainsFunc(hosts, set.intersects) {
-			return mixesKinds
-		}
-	}
-	if l.hostnames[kind] == nil {
-		l.hostnames[kind] = &hostSet{exact: map[string]bool{}, above: map[string]bool{}}
-	}
-	l.hostnames[kind].pending = append(l.hostnames[kind].pending, hosts...)
-	return nil
 }
 
 // notAccepted returns why the attachment's Accepted condition is false, or nil.
@@ -216,7 +173,7 @@ func (a *attachment) notAccepted() *problem {
 // problems returns everything that is wrong with a route; some items may be nil.
 func (r *route) problems() (all []*problem) {
 	for _, a := range r.attachments {
-		all = append(all, a.notAccepted(), a.binding.reported().invalid, a.binding.reported().unresolved)
+		all = append(all, a.notAccepted(), a.binding.reported().invalid, a.binding.reported().unresolved, a.warning())
 	}
 	return all
 }

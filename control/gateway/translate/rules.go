@@ -27,6 +27,8 @@ type ruleSet struct {
 
 	valid                                int // the number of valid rules
 	invalid, invalidHostname, unresolved *problem
+	warnings                             *problem
+	restrictsAccess                      bool // a rule has auth or ip
 }
 
 // compileKey holds everything that a ruleSet depends on, apart from lookups.
@@ -143,12 +145,15 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 	}
 	name = c.object.GetNamespace() + "/" + name
 	var err error
+	firstService := len(c.services)
 	if b.unavailable = c.ingress.Status != 0; !b.unavailable {
 		err = b.translate(rule, name)
 	}
 	pools := len(rule.BackendRefs) + len(rule.Filters) // each backend or mirror may get a copy
 	serve := &action{pairs(b.options), b.redirect, regexSizes(b.options), (totalSize(b.files) + b.policyBytes) * pools}
+	info := b.describe(rule, c.services[firstService:])
 	var matches []*match
+	var warnings []string
 	for i := range b.matches {
 		m, matchErr := c.newMatch(&b.matches[i])
 		if matchErr != nil {
@@ -156,10 +161,15 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 			continue
 		}
 		if err == nil && !b.unavailable {
-			err = checkRoute(m.keys(false)+serve.keys+serve.redirect.keys(&port{number: 65535, secure: true}), b.files)
+			problems := parseRoute(m.keys(false)+serve.keys+serve.redirect.keys(&port{number: 65535, secure: true}), b.files)
+			err = firstError(problems, routePath)
+			warnings = append(warnings, ruleWarnings(problems)...)
 		}
 		if m.name, m.action = name, serve; i > 0 {
 			m.name += "/" + strconv.Itoa(i)
+		}
+		if c.kind == kindGRPCRoute {
+			m.calls = c.callsOnly(m, b.matches[i])
 		}
 		matches = append(matches, m)
 	}
@@ -171,6 +181,15 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 			m.action, err = fail, cmp.Or(err, matchErr)
 			return matchErr != nil
 		})
+		info.services = nil
+	} else {
+		b.addWarnings(warnings)
+	}
+	for _, m := range matches {
+		m.rule = info
+		if m.calls != nil {
+			m.calls.action = m.action
+		}
 	}
 	c.ruleSet.matches = append(c.ruleSet.matches, matches...)
 	b.finish(err)

@@ -225,17 +225,26 @@ func (p *parent) acceptedCondition(rejected *problem) metav1.Condition {
 	return trueUnless(accepted, rejected)
 }
 
-// notAccepted returns why a ListenerSet is not accepted, or nil.
+// notAccepted returns why a ListenerSet is not accepted, or nil. It needs no certificate yet, because external-dns
+// publishes only the hosts of accepted ones, and an HTTP-01 challenge needs that record.
 func (p *parent) notAccepted() *problem {
 	switch {
 	case p.rejected != nil:
 		return p.rejected
 	case p.gateway.rejected != nil:
 		return problemf(gatewayv1.ListenerSetReasonParentNotAccepted, "%s is not accepted", keyOf(p.gateway.Object))
-	case !slices.ContainsFunc(p.listeners, (*listener).programmed):
-		return cmp.Or(p.invalidListeners(), problemf(gatewayv1.ListenerSetReasonListenersNotValid, "no listener has a certificate"))
+	case slices.ContainsFunc(p.listeners, (*listener).awaitsCertificate):
+		return nil
 	}
-	return nil
+	return p.servesNothing()
+}
+
+// servesNothing returns why none of a ListenerSet's listeners is programmed, or nil if one is.
+func (p *parent) servesNothing() *problem {
+	if slices.ContainsFunc(p.listeners, (*listener).programmed) {
+		return nil
+	}
+	return cmp.Or(p.invalidListeners(), problemf(gatewayv1.ListenerSetReasonListenersNotValid, "no listener has a certificate"))
 }
 
 func (p *parent) translated() Object { return p.Object }
@@ -243,8 +252,8 @@ func (p *parent) translated() Object { return p.Object }
 func (p *parent) updated(current Object, w statusWriter) Object {
 	set, state := current.(*gatewayv1.ListenerSet).DeepCopy(), w.state(p.gateway.Gateway)
 	rejected := p.notAccepted()
-	pending := rejected
-	if rejected == nil && p.gateway.notProgrammed(state) != nil {
+	pending := cmp.Or(rejected, p.servesNothing())
+	if pending == nil && p.gateway.notProgrammed(state) != nil {
 		pending = problemf("ParentNotProgrammed", "%s is not programmed", keyOf(p.gateway.Object))
 	}
 	var listeners []gatewayv1.ListenerStatus
@@ -301,6 +310,9 @@ func (r *route) updated(current Object, w statusWriter) Object {
 	for _, a := range r.attachments {
 		rules, rejected := a.binding.reported(), a.notAccepted()
 		conditions := []metav1.Condition{trueUnless(accepted, rejected), trueUnless(resolvedRefs, rules.unresolved)}
+		if warning := a.warning(); warning != nil {
+			conditions[0].Message = warning.message
+		}
 		if rejected == nil && rules.invalid != nil {
 			conditions = append(conditions, trueBecause(partiallyInvalid, rules.invalid.in("Dropped Rule")))
 		}

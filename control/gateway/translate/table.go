@@ -24,6 +24,7 @@ type table struct {
 
 	slots       map[slot][]*match
 	regexHosts  map[address]bool
+	httpPaths   httpPaths
 	names       map[string]int // how often each name was requested
 	services    map[string]bool
 	usage       usage
@@ -69,12 +70,14 @@ func (g *gateway) placeRoutes() *table {
 			}
 		}
 	}
+	httpPaths := g.httpPaths()
 	const maxDivisor = 64
 	for divisor := 1; ; divisor *= 2 {
 		n := len(g.bindings)
 		t := &table{
 			files: map[string][]byte{}, terminated: map[*listener][]string{}, slots: make(map[slot][]*match, n),
 			regexHosts: regexHosts, names: make(map[string]int, n), services: make(map[string]bool, n), byNamespace: map[string]*usage{},
+			httpPaths: httpPaths,
 		}
 		fits := true
 		for _, b := range g.bindings {
@@ -169,6 +172,7 @@ type variant struct {
 }
 
 type variantKey struct {
+	match            *match
 	order            int
 	redirect         string
 	asRegex, anyHost bool
@@ -179,11 +183,13 @@ func (t *table) addMatch(m *match, sites []site) {
 	var variants []variant
 	for _, s := range sites {
 		at := address{s.listener.port, s.host}
+		m := t.httpPaths.narrow(m, at)
 		rank, ok := t.claim(slot{at, m.pathMatch}, m)
 		if !ok {
 			continue
 		}
 		key := variantKey{
+			match:    m,
 			redirect: m.action.redirect.keys(at.port), asRegex: m.pathMatch == catchAll && t.regexHosts[at], anyHost: s.host == "",
 		}
 		// With an order, it is not an error that another tenant's route hides this one.
@@ -206,7 +212,7 @@ func (t *table) addMatch(m *match, sites []site) {
 		if j >= 0 {
 			variants[i+1+j].ports = append(v.ports, variants[i+1+j].ports...)
 		} else {
-			t.addVariant(m, v)
+			t.addVariant(v.match, v)
 		}
 	}
 }

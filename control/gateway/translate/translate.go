@@ -78,7 +78,7 @@ type IngressCertificate struct {
 type Result struct {
 	// Gateways are the Gateways of PyServe's classes, sorted by namespace and name.
 	Gateways []*Gateway
-	// IngressProblems has the reasons why parts of an Ingress are not served.
+	// IngressProblems has the reasons why parts of an Ingress are not served, and warnings about probable mistakes.
 	IngressProblems map[types.NamespacedName][]string
 
 	index    map[objectKey]*indexEntry
@@ -140,6 +140,7 @@ func (t *Translator) Translate(objects *Objects) *Result {
 	}
 	for _, g := range gateways {
 		g.render(g.placeRoutes(), objects.Proxies[nameOf(g.Object)])
+		g.findHiddenRules(s)
 		g.recordAttachments(policies)
 		r.Gateways = append(r.Gateways, g.Gateway)
 	}

@@ -70,19 +70,36 @@ const routeDefaults = "{strip_path: false, rewrite_redirects: false, preserve_ho
 
 const idleTimeout = "5m"
 
-// checkRoute validates the keys of one HTTP route.
-func checkRoute(keys string, files map[string][]byte) error {
-	return check("server: {defaults: "+routeDefaults+", reverse_proxy: [{name: route"+keys+"}]}", "server.reverse_proxy[0]", files)
+// routePath is the key path of the route in the problems of parseRoute.
+const routePath = "server.reverse_proxy[0]"
+
+// parseRoute returns the problems in the keys of one HTTP route. It assumes that the Gateway has trusted proxies.
+func parseRoute(keys string, files map[string][]byte) config.Problems {
+	return parse("server: {trusted_proxies: [192.0.2.1], defaults: "+routeDefaults+", reverse_proxy: [{name: route"+keys+"}]}", files)
 }
 
-// check parses a config and returns its first error, with a key path relative to root.
+// checkRoute validates the keys of one HTTP route.
+func checkRoute(keys string, files map[string][]byte) error {
+	return firstError(parseRoute(keys, files), routePath)
+}
+
+// check validates a config.
 func check(text, root string, files map[string][]byte) error {
+	return firstError(parse(text, files), root)
+}
+
+func parse(text string, files map[string][]byte) config.Problems {
 	_, problems := config.Parse([]byte(text), func(name string) ([]byte, error) {
 		if content, ok := files[name]; ok {
 			return content, nil
 		}
 		return nil, fs.ErrNotExist
 	}, config.AllowEmpty)
+	return problems
+}
+
+// firstError returns the first error, with a key path relative to root.
+func firstError(problems config.Problems, root string) error {
 	for _, p := range problems {
 		if p.Warning {
 			continue

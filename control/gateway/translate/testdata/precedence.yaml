@@ -72,10 +72,3 @@ spec:
     - matches: [{method: {method: List}}, {method: {type: RegularExpression, service: '^v2\..*$'}}]
       backendRefs: [{name: web, port: 80}]
     - {}
----
-kind: GRPCRoute
-metadata: {name: shares-a-hostname}
-spec:
-  parentRefs: [{name: edge}]
-  hostnames: ["*.example.com"]
-  rules: [{backendRefs: [{name: web, port: 80}]}]

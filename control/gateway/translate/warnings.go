@@ -1,0 +1,44 @@
+package translate
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config"
+)
+
+// quotedFileName matches a [fileName] in a message.
+var quotedFileName = regexp.MustCompile(`"sha256-[0-9a-f]+[^"]*"`)
+
+// ruleWarnings returns the parser's warnings about a route that the author of its rule can act on.
+func ruleWarnings(problems config.Problems) (warnings []string) {
+	for _, p := range problems {
+		key, ofRoute := strings.CutPrefix(p.Path, routePath+".")
+		// Whether a redirect loops depends on listeners and hosts, which the parsed route lacks.
+		if p.Warning && ofRoute && key != "redirect" {
+			warnings = append(warnings, key+": "+quotedFileName.ReplaceAllString(p.Message, "the file"))
+		}
+	}
+	return warnings
+}
+
+// addWarnings records the warnings of a valid rule. Its matches share most of them.
+func (b *ruleBuilder) addWarnings(warnings []string) {
+	if b.options["respond"] != nil { // it has no usable backend, so most options have no effect
+		return
+	}
+	slices.Sort(warnings)
+	for _, message := range slices.Compact(warnings) {
+		b.warnings = b.warnings.join(problemf("", "%s: %s", b.label, message))
+	}
+}
+
+// warning returns the probable mistakes in a route that is served, or nil.
+func (a *attachment) warning() *problem {
+	all := a.binding.hidden.join(a.binding.reported().warnings)
+	if all == nil || a.notAccepted() != nil {
+		return nil
+	}
+	return all.in("warning")
+}
