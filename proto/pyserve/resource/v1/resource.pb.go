@@ -938,7 +938,9 @@ func (x *Tracing) GetService() string {
 type AdditionalListener struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Also serve the routes that name no listener.
-	Default       bool `protobuf:"varint,1,opt,name=default,proto3" json:"default,omitempty"`
+	Default bool `protobuf:"varint,1,opt,name=default,proto3" json:"default,omitempty"`
+	// A load balancer has terminated TLS, so plain HTTP requests count as HTTPS.
+	TlsOffloaded  bool `protobuf:"varint,2,opt,name=tls_offloaded,json=tlsOffloaded,proto3" json:"tls_offloaded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -976,6 +978,13 @@ func (*AdditionalListener) Descriptor() ([]byte, []int) {
 func (x *AdditionalListener) GetDefault() bool {
 	if x != nil {
 		return x.Default
+	}
+	return false
+}
+
+func (x *AdditionalListener) GetTlsOffloaded() bool {
+	if x != nil {
+		return x.TlsOffloaded
 	}
 	return false
 }
@@ -5083,9 +5092,10 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x06ca_pem\x18\x04 \x01(\fB\x0f\x90\xb5\x18\x02\xa2\xb5\x18\aca_fileR\x05caPem\x12\x18\n" +
 	"\apercent\x18\x05 \x01(\x01R\apercent\x12'\n" +
 	"\x0fcontinue_traces\x18\x06 \x01(\bR\x0econtinueTraces\x12\x18\n" +
-	"\aservice\x18\a \x01(\tR\aservice\".\n" +
+	"\aservice\x18\a \x01(\tR\aservice\"S\n" +
 	"\x12AdditionalListener\x12\x18\n" +
-	"\adefault\x18\x01 \x01(\bR\adefault\"\x94\x01\n" +
+	"\adefault\x18\x01 \x01(\bR\adefault\x12#\n" +
+	"\rtls_offloaded\x18\x02 \x01(\bR\ftlsOffloaded\"\x94\x01\n" +
 	"\n" +
 	"ClientAuth\x127\n" +
 	"\x04mode\x18\x01 \x01(\x0e2#.pyserve.resource.v1.ClientAuthModeR\x04mode\x12&\n" +
