@@ -107,6 +107,9 @@ func (r authDecoder) users(file option[string], data []byte) []byte {
 	if wrong != nil {
 		return nil
 	}
+	if credentials.HasSHA1(users.Text()) {
+		r.Uses(5, "{SHA} or {SSHA} hashes in users_file")
+	}
 	if users.Len() == 0 {
 		r.Errorf(file.At, "%s contains no users: add a user with htpasswd -B", quote(file.Value))
 	}
@@ -212,6 +215,23 @@ var forwardAuthSection = section[authDecoder, resourcev1.ForwardAuth]{
 				})
 				slices.Sort(s.RequestHeaders)
 			}},
+		{Name: "headers", Since: 5, Form: "mapping of names to templates", Default: "{}",
+			Doc:  "headers to set on the request to the service, such as `{X-Scheme: \"{scheme}\"}`",
+			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) { s.Headers = r.serviceHeaders(v) }},
+		{Name: "login_url", Since: 5, Form: "URL or path template",
+			Doc:  "where the service's 401 is redirected, with the original URL in the parameter `rd`",
+			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) { s.LoginUrl = r.loginURL(v) }},
+		{Name: "relay", Since: 5, Form: "true or false", Default: "true",
+			Doc: "with false, the client gets only the status 401, with `WWW-Authenticate`, or 403; " +
+				"any other rejection or failure is a 500",
+			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) {
+				if relay, ok := r.Bool(v); ok && !relay {
+					s.Relay = &relay
+				}
+			}},
+		{Name: "insecure_skip_verify", Since: 5, Form: "true or false", Default: "false",
+			Doc:  "does not verify the service's certificate",
+			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) { s.InsecureSkipVerify, _ = r.Bool(v) }},
 	},
 }
 

@@ -174,6 +174,9 @@ var stickySection = section[stickyDecoder, resourcev1.Sticky]{
 					s.Cookie = name
 				}
 			}},
+		{Name: "path", Since: 5, Form: "path", Default: "/",
+			Doc:  "the cookie's `Path`; routes with different backends can share a cookie name if their paths differ",
+			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) { s.Path = r.path(v) }},
 		{Name: "ttl", Form: "duration, 1s to 9600h",
 			Doc: "the cookie's lifetime; the default is a session cookie",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
@@ -194,7 +197,27 @@ func (r stickyDecoder) decode(v value) (*resourcev1.Sticky, bool) {
 		r.Uses(4, "`sticky: true`")
 		return s, true
 	}
-	return s, stickySection.Read(r, v, s) && r.ErrorCount() == before
+	if !stickySection.Read(r, v, s) {
+		return s, false
+	}
+	if s.Path != "" && strings.HasPrefix(strings.ToLower(s.Cookie), "__host-") { // RFC 6265bis section 4.1.3.2
+		r.Errorf(v, "browsers reject a __Host- cookie whose path is not /: remove path, or use another name")
+	}
+	return s, r.ErrorCount() == before
+}
+
+// path reads a cookie's Path attribute. It returns "" for the default, "/".
+func (r stickyDecoder) path(v value) string {
+	const maxBytes = 1024 // browsers ignore longer attributes
+	path, ok := r.Text(v, "a path such as /api")
+	invalid := func(c rune) bool { return c <= ' ' || c > '~' || c == ';' }
+	switch {
+	case !ok || path == "/":
+		return ""
+	case !strings.HasPrefix(path, "/") || len(path) > maxBytes || strings.ContainsFunc(path, invalid):
+		r.Errorf(v, "%s is not a cookie path: expected a path such as /api, without spaces or semicolons", quote(path))
+	}
+	return path
 }
 
 // sameSite reads a SameSite attribute. For the default, lax, it leaves *into unset so that the resource is
@@ -210,7 +233,7 @@ func (r stickyDecoder) sameSite(v value, into *resourcev1.SameSite) {
 	}
 }
 
-// cookieScope is a cookie name and the host it is scoped to. The host is empty for routes without hosts.
+// cookieScope is a cookie's name followed by its path, and the host it is scoped to. The host is empty for routes without hosts.
 type cookieScope struct{ cookie, host string }
 
 // sharedCookies warns about sticky routes that share a cookie but have different backends. A client
@@ -231,7 +254,7 @@ func (s *routeSet) sharedCookies() {
 			continue
 		}
 		cookie := g.sticky.Value.GetCookie()
-		other := g.sharesCookie(first, cookie)
+		other := g.sharesCookie(first, cookie+g.sticky.Value.GetPath())
 		switch {
 		case other == nil || slices.Equal(addresses(g), addresses(other)):
 		case !fromDefaults(g.sticky.At):

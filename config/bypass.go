@@ -88,9 +88,11 @@ func (s *routeSet) bypassedHost(g, open *routeGroup) string {
 }
 
 // warnForgedClients warns about rules on the client's address that trusted proxies defeat.
-func (s *routeSet) warnForgedClients(trustedProxies []string) {
+func (s *routeSet) warnForgedClients(main *resourcev1.Listener) {
+	trustedProxies := main.GetTrustedProxies()
+	header := cmp.Or(main.GetClientIpHeader(), "X-Forwarded-For")
 	trusted, err := ipset.Of(trustedProxies)
-	if trusted == nil || err != nil {
+	if trusted == nil || err != nil || header == model.NoClientIPHeader {
 		return
 	}
 	everyone := slices.IndexFunc(trustedProxies, func(network string) bool {
@@ -101,12 +103,12 @@ func (s *routeSet) warnForgedClients(trustedProxies []string) {
 		clients := g.first.clients
 		switch {
 		case everyone >= 0 && (clients.IsSet() || g.ip.Value != nil):
-			s.r.Warnf(cmp.Or(clients.At, g.ip.At), "any client can choose its address with X-Forwarded-For, "+
-				"because trusted_proxies has %s: list only your proxies there", trustedProxies[everyone])
+			s.r.Warnf(cmp.Or(clients.At, g.ip.At), "any client can choose its address with %s, "+
+				"because trusted_proxies has %s: list only your proxies there", header, trustedProxies[everyone])
 			return // one change fixes all routes
 		case clients.IsSet() && clients.Value.set.Overlaps(trusted):
 			s.r.Warnf(clients.At, "includes an address of trusted_proxies, so every request that this proxy "+
-				"sends without X-Forwarded-For matches: leave the proxies out")
+				"sends without %s matches: leave the proxies out", header)
 		}
 	}
 }

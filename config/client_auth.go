@@ -32,13 +32,17 @@ type clientAuthList struct {
 
 // clientAuth is a section of client_auth as written.
 type clientAuth struct {
-	at               place
-	hosts, listeners option[[]string]
-	mode             option[string]
-	caFile, crlFile  option[string]
-	subjectHeader    option[string]
-	ca, crl          []byte
-	crlExpires       int64
+	at                place
+	hosts, listeners  option[[]string]
+	mode              option[string]
+	caFile, crlFile   option[string]
+	subjectHeader     option[string]
+	issuerHeader      option[string]
+	verifyHeader      option[string]
+	certificateHeader option[string]
+	verifyDepth       option[uint32]
+	ca, crl           []byte
+	crlExpires        int64
 }
 
 var clientAuthSection = section[sslDecoder, clientAuth]{
@@ -69,6 +73,20 @@ var clientAuthSection = section[sslDecoder, clientAuth]{
 				"It is sent to backends, and routes can match it with `headers`. " +
 				"It is removed from all other requests, even if `mode` is off",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.subjectHeader.Take(v, r.subjectHeader) }},
+		{Name: "issuer_header", Since: 5, Form: "header name",
+			Doc:  "like `subject_header`, for the certificate's issuer",
+			Read: func(r sslDecoder, v value, c *clientAuth) { c.issuerHeader.Take(v, r.subjectHeader) }},
+		{Name: "verify_header", Since: 5, Form: "header name",
+			Doc: "like `subject_header`, for the result: `SUCCESS`, `NONE` without a certificate, " +
+				"or `FAILED` for any certificate in mode unverified",
+			Read: func(r sslDecoder, v value, c *clientAuth) { c.verifyHeader.Take(v, r.subjectHeader) }},
+		{Name: "certificate_header", Since: 5, Form: "header name",
+			Doc:  "like `subject_header`, for the certificate as percent-encoded PEM; also set in mode unverified",
+			Read: func(r sslDecoder, v value, c *clientAuth) { c.certificateHeader.Take(v, r.subjectHeader) }},
+		{Name: "verify_depth", Since: 5, Form: "number, 0 to 100",
+			Doc: "the maximum number of intermediate CAs between the certificate and a CA of `ca_file`; " +
+				"the default is no limit",
+			Read: func(r sslDecoder, v value, c *clientAuth) { c.verifyDepth.Take(v, r.AsUint32(0, 100)) }},
 	},
 }
 
@@ -101,6 +119,13 @@ func (r sslDecoder) clientAuth(v value) clientAuth {
 		if _, err := netip.ParseAddr(host); err == nil {
 			r.Errorf(c.hosts.At, "%s is an IP address, for which clients send no server name: use listeners", quote(host))
 		}
+	}
+	var headers []string
+	for _, name := range model.CertificateHeaders(c.resource()) {
+		if slices.Contains(headers, foldHeaderName(name)) {
+			r.Errorf(v, "the header %s is used twice: use a different name for each value", quote(name))
+		}
+		headers = append(headers, foldHeaderName(name))
 	}
 	switch isOn := c.mode.Or("off") != "off"; {
 	case c.mode.Value == "unverified":
@@ -208,8 +233,9 @@ func (r sslDecoder) subjectHeader(v value) (string, bool) {
 func (r sslDecoder) addClientAuth(list clientAuthList, out *model.Resources) {
 	listeners := out.Listeners()
 	if list.isGlobal {
-		// All listeners strip the main listener's subject header, so it stores the name even without TLS.
-		out.Listener.ClientAuth = &resourcev1.ClientAuth{SubjectHeader: list.entries[0].resource().SubjectHeader}
+		// All listeners strip the main listener's headers, so it stores their names even without TLS.
+		out.Listener.ClientAuth = list.entries[0].resource()
+		out.Listener.ClientAuth.Mode, out.Listener.ClientAuth.CaPem = 0, nil
 		for _, l := range listeners {
 			if model.HasTLS(l) {
 				l.ClientAuth = list.entries[0].resource()
@@ -239,7 +265,13 @@ func (c *clientAuth) isShadowedBy(earlier clientAuth) bool {
 }
 
 func (c *clientAuth) resource() *resourcev1.ClientAuth {
-	out := &resourcev1.ClientAuth{SubjectHeader: c.subjectHeader.Or(defaultSubjectHeader)}
+	out := &resourcev1.ClientAuth{
+		SubjectHeader: c.subjectHeader.Or(defaultSubjectHeader), IssuerHeader: c.issuerHeader.Value,
+		VerifyHeader: c.verifyHeader.Value, CertificateHeader: c.certificateHeader.Value,
+	}
+	if c.verifyDepth.IsSet() {
+		out.VerifyDepth = new(c.verifyDepth.Value)
+	}
 	for mode, word := range model.ClientAuthModes {
 		if word == c.mode.Value {
 			out.Mode, out.CaPem = mode, c.ca

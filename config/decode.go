@@ -99,6 +99,8 @@ type serverSettings struct {
 	listeners      option[[]listenerSettings]
 	proxyProtocol  option[bool]
 	trustedProxies option[[]netip.Prefix]
+	clientIPHeader option[string]
+	localBackends  option[bool]
 	timeouts       option[model.ClientTimeouts]
 	requestSample  option[bool]
 	cache          option[*resourcev1.CacheLimits]
@@ -141,6 +143,17 @@ var serverSection = section[*reader, serverSettings]{
 				"as is `Forwarded` if X-Forwarded-* is absent; for other clients these headers are replaced, " +
 				"and `Forwarded` is removed",
 			Read: func(r *reader, v value, s *serverSettings) { s.trustedProxies.Take(v, r.Networks) }},
+		{Name: "client_ip_header", Since: 5, Form: "header name, or off",
+			Doc: "the only header from which the client address of a trusted proxy's request is read, " +
+				"such as `CF-Connecting-IP`; a list is read from the right, and `Forwarded` is ignored; " +
+				"with `off`, no header is trusted, and `trusted_proxies` applies only to the PROXY protocol",
+			Read: func(r *reader, v value, s *serverSettings) {
+				s.clientIPHeader.TakeUnlessOff(r, v, model.NoClientIPHeader, listenerDecoder{r.Reader}.clientIPHeader)
+			}},
+		{Name: "local_backends", Since: 5, Form: "true or false", Default: "true",
+			Doc: "with false, nodes do not connect to loopback, link-local, unspecified or cloud metadata addresses " +
+				"for a `host` or `srv` backend, a mirror or an auth service",
+			Read: func(r *reader, v value, s *serverSettings) { s.localBackends.Take(v, r.Bool) }},
 		{Name: "timeouts", Form: "section", Doc: "client and shutdown timeouts",
 			Read: func(r *reader, v value, s *serverSettings) {
 				s.timeouts.Take(v, timeoutsDecoder{r.Reader}.decodeClient)
@@ -264,11 +277,19 @@ func (r *reader) mainListener(s *serverSettings) *resourcev1.Listener {
 		ErrorPages:    s.defaults.Value.pagesWithoutRoute(),
 
 		NoRequestSample: !s.requestSample.Or(true),
+		NoLocalBackends: !s.localBackends.Or(true),
+		ClientIpHeader:  s.clientIPHeader.Value,
+	}
+	if r.redirectsToHTTPS {
+		listener.HttpsPort = s.httpsPort.Value
 	}
 	for _, network := range s.trustedProxies.Value {
 		listener.TrustedProxies = append(listener.TrustedProxies, network.String())
 	}
 	r.warnUntrustedHeaders(len(s.trustedProxies.Value))
+	if s.clientIPHeader.Or(model.NoClientIPHeader) != model.NoClientIPHeader && len(s.trustedProxies.Value) == 0 {
+		r.Warnf(s.clientIPHeader.At, "has no effect: list the proxies that send the header in trusted_proxies")
+	}
 	if s.proxyProtocol.Value && len(s.trustedProxies.Value) == 0 {
 		r.Errorf(s.proxyProtocol.At, "requires trusted_proxies: list the addresses of the proxies that send the header")
 	}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/pyserve/pyserve/config/credentials"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/syntax"
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
@@ -217,7 +218,14 @@ func (r *fileReader) rejectLines(file option[string], problems []error) {
 
 // addFiles adds the files referenced by routes to out.
 func (r *fileReader) addFiles(out *model.Resources) {
+	hasSHA1 := map[string]bool{} // many routes may share a large file
 	for _, route := range out.Routes {
+		if name := route.GetAuth().GetBasic().GetUsersFile(); name != "" {
+			if _, known := hasSHA1[name]; !known {
+				hasSHA1[name] = credentials.HasSHA1(r.files.forNodes[name])
+			}
+			route.Sha1Passwords = hasSHA1[name]
+		}
 		for _, name := range model.FilesOf(route) {
 			if text, ok := r.files.forNodes[name]; ok {
 				if out.Files == nil {

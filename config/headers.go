@@ -80,6 +80,14 @@ var fieldEditsSection = section[headerDecoder, fieldEdits]{
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Add = r.fields(v, e, true) }},
 		{Name: "remove", Form: "list of names", Doc: "removes the named headers",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Remove = r.removed(v, e) }},
+		{Name: "remove_underscores", Since: 5, Form: "true or false", Default: "false",
+			Doc: "for requests: drops the client's headers whose names contain an underscore",
+			Read: func(r headerDecoder, v value, e *fieldEdits) {
+				e.RemoveUnderscores, _ = r.Bool(v)
+				if e.RemoveUnderscores && !e.request {
+					r.Errorf(v, "applies only to requests: move it under request_headers")
+				}
+			}},
 		{Name: "replace", Form: "mapping of names to `{regex: …, to: …}`",
 			Doc: "replaces the first match of an RE2 regex in each header with that name, before the other edits; " +
 				"`to` is a template that may reference groups by number or name",
@@ -98,7 +106,7 @@ func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.Fiel
 			r.Warnf(v, "%s is in both the set and remove sections: keep only one entry", f.Name)
 		}
 	}
-	if len(edits.Set)+len(edits.Add)+len(edits.Remove)+len(edits.Replace) == 0 {
+	if len(edits.Set)+len(edits.Add)+len(edits.Remove)+len(edits.Replace) == 0 && !edits.RemoveUnderscores {
 		return nil, true
 	}
 	return &edits.FieldEdits, true
@@ -249,15 +257,22 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 		return "", false
 	}
 	r.WarnIfInvisible(v, text)
-	var check func(model.Template) error
-	if e.request && strings.EqualFold(name, "Host") {
-		check = checkHostTemplate
-	}
-	e.entry.useTemplate(v.Where(), text, check)
+	e.entry.useTemplate(v.Where(), text, e.templateCheck(name))
 	return text, true
 }
 
-// checkHostTemplate rejects variables other than {host}, so that clients cannot control Host through the path
+// templateCheck returns the additional check for the templates of a header, or nil.
+func (e *fieldEdits) templateCheck(name string) func(model.Template) error {
+	switch name = strings.ToLower(name); {
+	case e.request && name == "host":
+		return checkHostTemplate
+	case !e.request && (name == "location" || name == "refresh"):
+		return syntax.CheckNoHeader
+	}
+	return nil
+}
+
+// checkHostTemplate rejects variables other than {host} and {port}, so that clients cannot control Host through the path
 // or query.
 func checkHostTemplate(t model.Template) error {
 	if len(t) == 0 {
@@ -270,7 +285,7 @@ func checkHostTemplate(t model.Template) error {
 				return fmt.Errorf("%s is not valid in a host: expected a host, optionally with a port",
 					quote(part.Literal[c:c+1]))
 			}
-		case model.VariableHost:
+		case model.VariableHost, model.VariablePort:
 		default:
 			return errors.New("{host} is the only variable allowed in Host: use {host} or a host name")
 		}
@@ -331,7 +346,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 			r.Errorf(at, "duplicate key (names are case-insensitive): remove one of them")
 			continue
 		}
-		if one := r.replacement(child, e); one != nil {
+		if one := r.replacement(child, name.Value, e); one != nil {
 			one.Name = name.Value
 			out = append(out, one)
 		}
@@ -345,7 +360,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 	return out
 }
 
-func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldReplacement {
+func (r headerDecoder) replacement(v value, name string, e *fieldEdits) *resourcev1.FieldReplacement {
 	var s replacementSettings
 	if !replacementSection.ReadValid(r, v, &s) {
 		return nil
@@ -369,7 +384,7 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 		return nil // already reported by CheckRegex
 	}
 	r.WarnIfInvisible(value{Node: v.Node, Step: s.to.At.Step}, one.To)
-	rewriteDecoder(r).ownTemplate(e.entry, s.to.At, &one.To, own, nil)
+	rewriteDecoder(r).ownTemplate(e.entry, s.to.At, &one.To, own, e.templateCheck(name))
 	return one
 }
 

@@ -25,14 +25,15 @@ const (
 
 // listenerSettings is an item of server.listeners as written.
 type listenerSettings struct {
-	at            place
-	name          option[string]
-	host          option[string]
-	port          option[uint32]
-	ssl           option[bool]
-	proxyProtocol option[bool]
-	isDefault     option[bool]
-	http3         option[bool]
+	at              place
+	name            option[string]
+	host            option[string]
+	port            option[uint32]
+	ssl             option[bool]
+	proxyProtocol   option[bool]
+	isDefault       option[bool]
+	checkServerName option[bool]
+	http3           option[bool]
 }
 
 type listenerDecoder struct{ *syntax.Reader }
@@ -56,6 +57,9 @@ var listenersSection = section[listenerDecoder, listenerSettings]{
 		{Name: "default", Form: "true or false", Default: "false",
 			Doc:  "also serves routes that do not set `listeners`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.isDefault.Take(v, r.Bool) }},
+		{Name: "check_server_name", Since: 5, Form: "true or false", Default: "true",
+			Doc:  "responds with 421 if the host and the TLS server name select different entries of `ssl.certificates`",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.checkServerName.Take(v, r.Bool) }},
 		{Name: "http3", Form: "true or false", Default: "false", Doc: "see `server.http3`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.http3.Take(v, r.Bool) }},
 	},
@@ -164,14 +168,15 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 		}
 		ports.add(model.PlainListenerName, s.httpPort, plain)
 		further[model.PlainListenerName] = plain
-	} else if s.httpsPort.IsSet() && !s.http3.Value {
-		r.Warnf(s.httpsPort.At, "has no effect: it applies only to http_port redirects and HTTP/3")
+	} else if s.httpsPort.IsSet() && !s.http3.Value && out.Listener.HttpsPort == 0 {
+		r.Warnf(s.httpsPort.At, "has no effect: it applies only to http_port, https.redirect and HTTP/3")
 	}
 	for _, l := range s.listeners.Value {
 		resource := &resourcev1.Listener{
 			Host: l.host.Value, Port: l.port.Value, ProxyProtocol: l.proxyProtocol.Value, Http3: l.http3.Value,
 			Additional: &resourcev1.AdditionalListener{Default: l.isDefault.Value},
 		}
+		resource.Additional.NoServerNameCheck = !l.checkServerName.Or(true)
 		if l.ssl.Value {
 			if resource.Certificate = model.CertificateName; !certificate {
 				r.Errorf(l.ssl.At, "TLS requires a certificate: set cert_file and key_file in the ssl section")
@@ -288,6 +293,16 @@ func (r listenerDecoder) listenHost(v value) (string, bool) {
 		return "", false
 	}
 	return r.Host(v, syntax.Address.HostAndPort)
+}
+
+// clientIPHeader reads a header name, and returns it in lower case.
+func (r listenerDecoder) clientIPHeader(v value) (string, bool) {
+	name, ok := r.Token(v, "a header name such as CF-Connecting-IP, or off")
+	if ok && strings.EqualFold(name, "forwarded") {
+		r.Errorf(v, "Forwarded is not a list of addresses: remove client_ip_header to read it")
+		return "", false
+	}
+	return strings.ToLower(name), ok
 }
 
 // sslSettings is the ssl section as written.

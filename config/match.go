@@ -238,6 +238,28 @@ func (r matchDecoder) valueRegex(v value) (string, bool) {
 	return text, ok && r.CheckRegex(v, text)
 }
 
+func (r matchDecoder) pathRegex(v value) (string, bool) {
+	text, ok := r.Text(v, `a regex such as "^/v[0-9]+/"`)
+	if !ok || !r.CheckRegex(v, text) {
+		return "", false
+	}
+	if why := syntax.Unmatchable(text); why != "" {
+		r.Unmatchedf(v, "no path matches %s: %s", quote(text), why)
+	}
+	return text, true
+}
+
+// addPathCondition adds path_regex to the header conditions, so that comparisons of routes include it.
+func (e *entry) addPathCondition() {
+	if !e.pathRegex.IsSet() {
+		return
+	}
+	e.headers.Value = append(e.headers.Value, &resourcev1.FieldMatch{
+		Name: model.PathCondition, Condition: &resourcev1.FieldMatch_Regex{Regex: e.pathRegex.Value},
+	})
+	slices.SortFunc(e.headers.Value, func(a, b *resourcev1.FieldMatch) int { return cmp.Compare(a.Name, b.Name) })
+}
+
 func (e *entry) conditions() model.Conditions {
 	return model.Conditions{
 		Methods: e.methods.Value, Headers: e.headers.Value, Query: e.query.Value, Clients: e.clients.Value.networks,

@@ -170,6 +170,8 @@ type reader struct {
 	// trustedHeaders holds the positions of the forward.request_headers entries that only trusted proxies can
 	// supply.
 	trustedHeaders []place
+	// redirectsToHTTPS is set if a route or server.defaults has https.redirect.
+	redirectsToHTTPS bool
 	// observeRoute, if non-nil, is called for each valid route. It is set by [Inspect].
 	observeRoute func(v value, key string)
 }

@@ -161,6 +161,8 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 			sample.WriteString(part.Literal)
 		case model.VariablePath:
 			sample.WriteString("/x")
+		case model.VariableHeader:
+			return syntax.CheckNoHeader(t)
 		case model.VariableQuery:
 			return errors.New("{query} is not allowed in a path: remove it, as the query is always forwarded")
 		default:

@@ -44,6 +44,8 @@ type entryExtras struct {
 	stripPrefix string
 	// bodyHasVariables is set if the respond body contains variables.
 	bodyHasVariables bool
+	// requestVariables is set if a template uses {port} or {header:NAME}.
+	requestVariables bool
 	// isUnserved is set for a location without a backend or a response.
 	isUnserved bool
 }
@@ -54,6 +56,7 @@ type entryConditions struct {
 	listeners       option[[]string] // resource names
 	methods         option[[]string]
 	headers, query  option[[]*resourcev1.FieldMatch]
+	pathRegex       option[string]
 	clients         option[clientList]
 	priority, order option[int32]
 }
@@ -121,6 +124,12 @@ var destinationKeys = []key[*reader, entry]{
 	{Name: "match", Form: "prefix, exact or regex", Default: "prefix",
 		Doc:  "how `path` is matched; a regex uses RE2 syntax and matches anywhere in the path unless anchored",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().match.Take(v, matchDecoder{r.Reader}.match) }},
+	{Name: "path_regex", Since: 5, Form: "regex",
+		Doc: "matches only requests whose normalized path also matches this RE2 regex, anywhere unless anchored; " +
+			"it counts as one condition",
+		Read: func(r *reader, v value, e *entry) {
+			e.ownConditions().pathRegex.Take(v, matchDecoder{r.Reader}.pathRegex)
+		}},
 	{Name: "hosts", Form: "list of hosts",
 		Doc: "matches only requests for these hosts; `\"*.example.com\"` matches any subdomain, and `\"*\"` any host",
 		Read: func(r *reader, v value, e *entry) {
@@ -238,6 +247,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 	if !entrySection.Read(r, v, e) {
 		return nil, false
 	}
+	e.addPathCondition()
 	if e.match.Value == "regex" {
 		r.checkRegex(e)
 	} else if e.path.IsSet() {

@@ -47,6 +47,7 @@ type policies struct {
 	securityHeaders option[bool]
 	files           option[*resourcev1.Files]
 	fault           option[*resourcev1.Fault]
+	https           option[*resourcev1.Https]
 	proxyProtocol   option[resourcev1.ProxyProtocol]
 }
 
@@ -105,6 +106,10 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			e.timeouts.TakeUnlessOff(r, v, noTimeouts.Resource(), timeoutsDecoder{r.Reader}.decode)
 		}},
+	{name: "https", since: 5, form: "section", about: "redirects plain HTTP to HTTPS, and sets HSTS; disabled by default",
+		value:          func(p *policies) syntax.Setting { return &p.https },
+		read:           func(r *reader, v value, e *entry) { e.https.TakeUnlessOff(r, v, nil, httpsDecoder{r}.decode) },
+		withoutBackend: true},
 	{name: "ip", form: "section", about: "allows or denies clients by address; by default all are allowed",
 		value: func(p *policies) syntax.Setting { return &p.ip },
 		read: func(r *reader, v value, e *entry) {
@@ -442,6 +447,7 @@ func fromDefaults(p place) bool {
 // backend inherits only the options that apply to it.
 func (g *routeGroup) inherit(r *reader, defaults *entry) {
 	g.ownPolicies()
+	g.requestVariables = g.requestVariables || defaults.requestVariables
 	isRegex, ownHost, toBackend := g.first.match.Value == "regex", setsHost(g.requestHeaders.Value), !g.directResponse().IsSet()
 	for i := range routeOptions {
 		o := &routeOptions[i]

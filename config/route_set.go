@@ -38,6 +38,8 @@ type routeGroup struct {
 	secondEntry place
 	// expression is the path regex, compiled on first use.
 	expression *regexp.Regexp
+	// requestVariables is set if an entry of the route, or server.defaults, sets it.
+	requestVariables bool
 }
 
 // routeSet merges config entries into routes, in config order.
@@ -99,6 +101,7 @@ func (s *routeSet) add(e *entry) {
 		return
 	}
 	group := &routeGroup{name: name, label: e.label, first: e, policies: e.policies, backends: e.backends.Value}
+	group.requestVariables = e.requestVariables
 	if e.match.Value == "regex" {
 		s.regexes++
 		group.position = s.regexes
@@ -262,6 +265,7 @@ func (g *routeGroup) join(r *reader, e *entry) {
 		g.secondEntry = place{}
 	}
 	g.backends = append(g.backends, e.backends.Value...)
+	g.requestVariables = g.requestVariables || e.requestVariables
 	if e.policies != &noPolicies {
 		g.ownPolicies()
 		g.policies.join(r, e.policies)
@@ -315,7 +319,7 @@ func (s *routeSet) resources(out *model.Resources) {
 	}
 	s.sharedCookies()
 	s.warnBypassedGuards()
-	s.warnForgedClients(out.Listener.GetTrustedProxies())
+	s.warnForgedClients(out.Listener)
 	s.byKey, s.byName, s.claims, s.conditionalCounts = nil, nil, nil, nil
 	out.Routes, out.Pools = make(map[string]*resourcev1.Route, len(s.groups)), make(map[string]*resourcev1.Pool, len(s.groups))
 	for i, g := range s.groups {
@@ -367,6 +371,8 @@ func (g *routeGroup) route() *resourcev1.Route {
 		StripPrefix: g.first.stripPrefix,
 
 		RespondVariables: g.first.bodyHasVariables,
+		RequestVariables: g.requestVariables,
+		PathCondition:    g.first.pathRegex.IsSet(),
 		HostCondition:    slices.ContainsFunc(g.first.headers.Value, func(m *resourcev1.FieldMatch) bool { return m.Name == "host" }),
 	}
 	if g.files.IsSet() && match == resourcev1.PathMatch_PATH_MATCH_EXACT {

@@ -93,7 +93,9 @@ func (r *reader) checkTemplates(e *entry) {
 			r.translate(use, e)
 		}
 	}
-	r.CheckTemplates(e.templates, e.groups())
+	if r.CheckTemplates(e.templates, e.groups()) {
+		e.ownExtras().requestVariables = true
+	}
 }
 
 // foreignGroupRef matches a group reference in other programs' syntax: $1, ${1}, ${name} and \1.

@@ -93,6 +93,11 @@ func (c *compiler) build() {
 	}
 	c.g.timeouts = model.ClientTimeoutsOf(c.listeners[0])
 	c.g.cacheBytes = model.CacheBytesOf(c.listeners[0])
+	c.g.noLocal = c.listeners[0].GetNoLocalBackends()
+	c.env.NoLocal = c.g.noLocal
+	if c.previous == nil { // otherwise the live config applies until the swap
+		c.registry.ForbidLocal(c.g.noLocal)
+	}
 	c.readTracing()
 	c.readCertificates()
 	c.buildServices()

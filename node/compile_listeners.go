@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -83,6 +84,10 @@ func (c *compiler) buildServices() {
 	trusted, pages := c.trustedProxies(), c.unmatchedErrorPages()
 	for i, s := range c.g.services {
 		s.table = &proxy.Table{Listener: s.name, Trusted: trusted, ErrorPages: pages}
+		s.table.Port, s.table.AddressHeader = uint16(s.number), c.listeners[0].GetClientIpHeader()
+		if s.table.AddressHeader == model.NoClientIPHeader {
+			s.table.Trusted = nil
+		}
 		if c.g.tracer != nil {
 			s.table.Tracing = c.g.tracer.policy
 		}
@@ -123,21 +128,32 @@ func (c *compiler) bindPorts() {
 	if len(c.refusals) > 0 {
 		return
 	}
+	httpsPort := c.httpsPort()
 	for i, s := range c.g.services {
+		s.table.HTTPSPort = httpsPort
 		if c.listeners[i].GetHttpsRedirect() {
-			s.table.HTTPS = c.httpsRedirect(c.listeners[i])
+			s.table.HTTPS = c.httpsRedirect(httpsPort)
 		}
 		c.bindHTTP3(s, c.listeners[i])
 	}
 }
 
-// httpsRedirect returns the redirect to the main listener.
-func (c *compiler) httpsRedirect(l *resourcev1.Listener) *proxy.HTTPSRedirect {
-	main := c.g.main()
-	port := int(l.GetHttpsPort())
-	if port == 0 {
-		port = main.port.number()
+// httpsPort returns the port for redirects to HTTPS.
+func (c *compiler) httpsPort() int {
+	for _, l := range c.listeners {
+		if port := cmp.Or(l.GetHttpsPort(), l.GetHttp3Port()); port != 0 { // server.https_port
+			return int(port)
+		}
 	}
+	if main := c.g.main(); main.tls != nil {
+		return main.port.number()
+	}
+	return 443
+}
+
+// httpsRedirect returns the redirect to the main listener.
+func (c *compiler) httpsRedirect(port int) *proxy.HTTPSRedirect {
+	main := c.g.main()
 	return &proxy.HTTPSRedirect{Port: port, Covers: func(host []byte) bool {
 		return main.tls != nil && main.tls.Covers(string(host)) || main.tcp != nil && main.tcp.Claims(host)
 	}}

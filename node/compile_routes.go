@@ -106,7 +106,7 @@ func (c *compiler) buildPools() removedPools {
 	kept := make([]bool, c.previous.section(model.KindPool).Len())
 	for i, at := range section.Unchanged(c.previous.section(model.KindPool)) {
 		c.pace.Step()
-		if at < 0 || c.previous.pools[at].tcp != c.tcpNames[section.At(i).Name] {
+		if at < 0 || c.previous.noLocal != c.g.noLocal || c.previous.pools[at].tcp != c.tcpNames[section.At(i).Name] {
 			c.addPool(section.At(i))
 			continue
 		}
@@ -184,6 +184,7 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 		spec := specOf(b)
 		spec.Check, spec.HTTP2 = p.GetHealthCheck(), cmp.Or(b.GetHttp2(), p.GetHttp2())
 		spec.ProxyProtocol, spec.TCP = p.GetSendProxyProtocol(), to.tcp
+		spec.NoLocal = c.g.noLocal && model.DiscoveryKey(b) == ""
 		if b.GetTls() {
 			spec.TLS = cmp.Or(p.GetTls(), new(resourcev1.BackendTls))
 		} else if spec.Check.GetSsl() {

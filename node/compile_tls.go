@@ -16,6 +16,7 @@ import (
 	"github.com/pyserve/pyserve/node/certificates"
 	"github.com/pyserve/pyserve/node/clientauth"
 	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/https"
 	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -24,9 +25,8 @@ import (
 // plain HTTP.
 func (c *compiler) configureTLS(l *resourcev1.Listener, table *proxy.Table) *certificates.Selector {
 	clients := c.configureClientAuth(l, table)
-	if age := l.GetHsts().AsDuration(); age > 0 {
-		table.HSTS = fmt.Sprintf("Strict-Transport-Security: max-age=%d\r\n", int64(age/time.Second))
-	}
+	table.HSTS = https.HSTSLine(&resourcev1.Https{Hsts: l.GetHsts()})
+	table.AnyServerName = l.GetAdditional().GetNoServerNameCheck()
 	name := l.GetCertificate()
 	if !model.HasTLS(l) {
 		return nil
@@ -68,13 +68,16 @@ func (c *compiler) configureClientAuth(l *resourcev1.Listener, table *proxy.Tabl
 	entries := main.GetClientAuthRules()
 	if settings := cmp.Or(l.GetClientAuth(), main.GetClientAuth()); settings != nil {
 		if l.GetClientAuth() == nil { // a listener without TLS
-			settings = &resourcev1.ClientAuth{SubjectHeader: settings.GetSubjectHeader()}
+			settings = proto.CloneOf(settings)
+			settings.Mode, settings.CaPem = 0, nil
 		}
 		entries, rules.HandshakeOnly = []*resourcev1.ClientAuthRule{{Settings: settings}}, true
 	}
 	for _, entry := range entries {
-		if header := entry.GetSettings().GetSubjectHeader(); header != "" && !slices.Contains(table.SubjectHeaders, header) {
-			table.SubjectHeaders = append(table.SubjectHeaders, header) // stripped on every listener
+		for _, header := range model.CertificateHeaders(entry.GetSettings()) {
+			if !slices.Contains(table.CertificateHeaders, header) {
+				table.CertificateHeaders = append(table.CertificateHeaders, header) // stripped on every listener
+			}
 		}
 		if names := entry.GetListeners(); len(names) > 0 && !slices.Contains(names, table.Listener) {
 			continue

@@ -48,6 +48,7 @@ type Generation struct {
 	byName       *certificates.Index
 	timeouts     model.ClientTimeouts
 	cacheBytes   uint64
+	noLocal      bool    // server.local_backends is false
 	tracer       *tracer // nil if tracing is disabled
 
 	// refs counts one pin per in-flight request, plus one held by the node until the generation is replaced

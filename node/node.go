@@ -214,7 +214,7 @@ func New(o Options) (*Node, error) {
 		Resolver: o.resolver, DialContext: o.dialContext,
 		EndpointsChanged: func() { n.outliers.wake.signal(); n.tcp.recheck.signal(); n.changed.signal() },
 	})
-	n.auth.UseDialer(n.registry.DialService)
+	n.auth.UseDialer(n.registry.DialAuth)
 	n.traces.UseDialer(n.registry.DialService)
 	n.proxy, err = proxy.New(proxy.Options{
 		Tunnels: n.tunnels, Meter: counts, Challenges: &n.certificates.Challenges, AccessLog: o.AccessLog, Logger: logger,
@@ -358,6 +358,9 @@ func (n *Node) serve(g *Generation) {
 	n.outliers.serve(g)
 	n.quotas.setGeneration(g)
 	n.sharer.Use(g.clusterLimits())
+	if n.registry.ForbidLocal(g.noLocal) {
+		n.auth.CloseIdle()
+	}
 	g.configureTracing(old)
 	g.activateSites(old)
 	n.live.Store(g)

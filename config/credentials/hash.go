@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"crypto/sha1"
 	"crypto/subtle"
 	"encoding/base64"
 	"errors"
@@ -28,9 +29,9 @@ var (
 	errExpensive   = errors.New("hash cost too high: use a lower cost, such as htpasswd -B -C 10")
 )
 
-// parseHash returns a function that verifies passwords against hash. weak is true if the hash uses a weak but
-// supported algorithm (APR1). Errors never contain the hash.
-func parseHash(hash string) (matches func(password string) bool, weak bool, err error) {
+// parseHash returns a function that verifies passwords against hash. weak names the algorithm if it is weak but
+// supported. Errors never contain the hash.
+func parseHash(hash string) (matches func(password string) bool, weak string, err error) {
 	kind := ""
 	if parts := strings.SplitN(hash, "$", 3); len(parts) == 3 && parts[0] == "" {
 		kind = parts[1]
@@ -46,17 +47,37 @@ func parseHash(hash string) (matches func(password string) bool, weak bool, err 
 		matches, err = parseSHACrypt(hash, sha512Crypt)
 	case "apr1":
 		matches, err = parseAPR1(hash)
-		weak = true
+		weak = "MD5"
 	case "1":
 		err = errWeakHash
 	case "":
-		if err = errPlain; strings.HasPrefix(hash, "{") {
-			err = errWeakHash // {SHA} and similar schemes
+		err = errPlain
+		if strings.HasPrefix(hash, "{") {
+			matches, err = parseSHA1(hash)
+			weak = "SHA-1"
 		}
 	default:
 		err = errUnknownHash
 	}
 	return matches, weak, err
+}
+
+// parseSHA1 parses {SHA} or {SSHA} and the base64 of the digest, which for {SSHA} is followed by a salt.
+func parseSHA1(hash string) (func(string) bool, error) {
+	scheme, encoded, _ := strings.Cut(hash, "}")
+	if scheme != "{SHA" && scheme != "{SSHA" {
+		return nil, errWeakHash
+	}
+	decoded, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil || len(decoded) < sha1.Size || scheme == "{SHA" && len(decoded) > sha1.Size {
+		return nil, errMalformed
+	}
+
+	want, salt := decoded[:sha1.Size], decoded[sha1.Size:]
+	return func(password string) bool {
+		got := sha1.Sum(append([]byte(password), salt...))
+		return subtle.ConstantTimeCompare(got[:], want) == 1
+	}, nil
 }
 
 func parseBcrypt(hash string) (func(string) bool, error) {

@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"bytes"
 	"fmt"
 	"hash/maphash"
 	"slices"
@@ -51,13 +52,13 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 			wrong.add(number, "duplicate of the user on line %d: remove one entry", first)
 			continue
 		}
-		matches, isWeak, err := parseHash(strings.TrimSpace(hash))
+		matches, weakAlgorithm, err := parseHash(strings.TrimSpace(hash))
 		if err != nil {
 			wrong.add(number, "%w", err)
 			continue
 		}
-		if isWeak {
-			weak.add(number, "weak MD5 hash: run htpasswd -B for this user")
+		if weakAlgorithm != "" {
+			weak.add(number, "weak %s hash: run htpasswd -B for this user", weakAlgorithm)
 		}
 		users.entries = append(users.entries, user{name, strings.TrimSpace(hash), matches})
 	}
@@ -79,6 +80,9 @@ func (u *Users) Text() []byte {
 	}
 	return out
 }
+
+// HasSHA1 reports whether the result of [Users.Text] has a {SHA} or {SSHA} hash.
+func HasSHA1(text []byte) bool { return bytes.Contains(text, []byte(":{")) }
 
 // Check reports whether password is valid for the user. It can take up to a second. For an unknown name it
 // verifies the password against another user's hash, chosen deterministically, so that timing does not reveal

@@ -35,6 +35,11 @@ func listenerDetails(a, b *resourcev1.Listener) []string {
 		detailUnless(true, first, "request_sample", !a.GetNoRequestSample(), !b.GetNoRequestSample()),
 		detailUnless(size(model.DefaultCacheBytes), first, "cache: max_bytes", size(model.CacheBytesOf(a)), size(model.CacheBytesOf(b))),
 		detailUnless(false, first, "default", a.GetAdditional().GetDefault(), b.GetAdditional().GetDefault()),
+		detailUnless(true, first, "check_server_name",
+			!a.GetAdditional().GetNoServerNameCheck(), !b.GetAdditional().GetNoServerNameCheck()),
+		detailUnless(true, first, "local_backends", !a.GetNoLocalBackends(), !b.GetNoLocalBackends()),
+		detailUnless("none", first, "client_ip_header",
+			cmp.Or(a.GetClientIpHeader(), "none"), cmp.Or(b.GetClientIpHeader(), "none")),
 		detailUnless(0, first, "https_port", cmp.Or(a.GetHttpsPort(), a.GetHttp3Port()), cmp.Or(b.GetHttpsPort(), b.GetHttp3Port())),
 		timeoutDetails(first, model.ClientTimeoutsOf(a), model.ClientTimeoutsOf(b)),
 		tracingDetails(a.GetTracing(), b.GetTracing()),
@@ -97,6 +102,10 @@ func listenerTLSDetails(first bool, a, b *resourcev1.Listener) []string {
 		setDetails("ssl: acme: replace_files", a.GetPreferAcme(), b.GetPreferAcme()),
 		detailUnless("off", first, "ssl: client_auth", mode(a), mode(b)),
 		detailUnless("none", first, "ssl: client_auth: subject_header", header(a), header(b)))
+	before, after := optionalClientAuth(a.GetClientAuth()), optionalClientAuth(b.GetClientAuth())
+	for i, s := range after {
+		details = append(details, detailUnless("none", first, "ssl: client_auth: "+s.key, before[i].value, s.value)...)
+	}
 	if !first && !bytes.Equal(a.GetClientAuth().GetCaPem(), b.GetClientAuth().GetCaPem()) {
 		details = append(details, "ssl: client_auth: ca_file changed")
 	}
@@ -125,7 +134,27 @@ func clientAuthText(rules []*resourcev1.ClientAuthRule, i int) string {
 	if rule.CrlPem != nil {
 		text += ", crl_file " + model.ShortHash(string(rule.CrlPem))
 	}
-	return text + ", subject_header " + settings.GetSubjectHeader()
+	text += ", subject_header " + settings.GetSubjectHeader()
+	for _, s := range optionalClientAuth(settings) {
+		if s.value != "none" {
+			text += ", " + s.key + " " + s.value
+		}
+	}
+	return text
+}
+
+// optionalClientAuth lists the keys of client_auth that have no default.
+func optionalClientAuth(c *resourcev1.ClientAuth) []setting {
+	depth := "none"
+	if c != nil && c.VerifyDepth != nil {
+		depth = fmt.Sprint(c.GetVerifyDepth())
+	}
+	return []setting{
+		{key: "issuer_header", value: cmp.Or(c.GetIssuerHeader(), "none")},
+		{key: "verify_header", value: cmp.Or(c.GetVerifyHeader(), "none")},
+		{key: "certificate_header", value: cmp.Or(c.GetCertificateHeader(), "none")},
+		{key: "verify_depth", value: depth},
+	}
 }
 
 // tracingDetails describes the changed tracing settings, omitting header values.

@@ -40,6 +40,7 @@ func matchDetails(a, b version) (details []string) {
 		set("hosts", "any", a.GetHosts(), b.GetHosts()),
 		detailUnless("none", first, "path", a.path(), b.path()),
 		detailUnless("prefix", first, "match", a.match(), b.match()),
+		detailUnless("none", first, "path_regex", a.pathRegex(), b.pathRegex()),
 		set("methods", "any", a.GetMethods(), b.GetMethods()),
 		conditionDetails(first, a, b),
 		set("clients", "any", a.GetClients(), b.GetClients()),
@@ -57,6 +58,13 @@ func (v version) path() string {
 		return "none"
 	}
 	return quote(v.GetPath())
+}
+
+func (v version) pathRegex() string {
+	if regex, _ := model.CutPathRegex(v.GetHeaders()); regex != "" {
+		return quote(regex)
+	}
+	return "none"
 }
 
 func (v version) match() string {
@@ -133,7 +141,9 @@ func conditionDetails(first bool, a, b version) (details []string) {
 			}
 		}
 	}
-	add("headers", a.GetHeaders(), b.GetHeaders())
+	_, oldHeaders := model.CutPathRegex(a.GetHeaders())
+	_, newHeaders := model.CutPathRegex(b.GetHeaders())
+	add("headers", oldHeaders, newHeaders)
 	add("query", a.GetQuery(), b.GetQuery())
 	return details
 }

@@ -54,7 +54,8 @@ func Find(config *model.Resources) (routes []string) {
 func repeats(r *resourcev1.Route) bool {
 	sameMethod := len(r.GetMethods()) == 0 || slices.Contains(r.GetMethods(), http.MethodGet)
 	sameQuery := len(r.GetQuery()) == 0 || !strings.ContainsAny(r.GetRedirect().GetTo(), "?#")
-	return sameMethod && sameQuery && len(r.GetHeaders()) == 0
+	_, headers := model.CutPathRegex(r.GetHeaders())
+	return sameMethod && sameQuery && len(headers) == 0
 }
 
 // Sample returns a host that a pattern matches, and a path that a route matches.
@@ -162,6 +163,8 @@ func (f *finder) location(r *resourcev1.Route, at request) string {
 			to.WriteString(at.path[len(prefix):])
 		case model.VariableHost:
 			to.WriteString(at.host)
+		case model.VariablePort:
+			to.WriteString(strconv.Itoa(int(f.listeners[at.listener].GetPort())))
 		case model.VariableScheme:
 			to.WriteString(schemeOf(f.listeners[at.listener]))
 		case model.VariableGroup:

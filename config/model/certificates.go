@@ -6,12 +6,14 @@ import (
 	"crypto/x509"
 	"encoding/hex"
 	"encoding/pem"
+	"slices"
 	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // warnBeforeExpiry is the longest remaining validity at which renewal warnings start.
@@ -106,4 +108,10 @@ func issuerOf(leaf *x509.Certificate) string {
 		return name
 	}
 	return strings.TrimSpace(organization + " " + name)
+}
+
+// CertificateHeaders returns the names of the request headers that describe a client's certificate.
+func CertificateHeaders(c *resourcev1.ClientAuth) []string {
+	names := []string{c.GetSubjectHeader(), c.GetIssuerHeader(), c.GetVerifyHeader(), c.GetCertificateHeader()}
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
 }

@@ -3,6 +3,7 @@ package model
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,6 +18,19 @@ type Conditions struct {
 	Clients        []string // CIDR networks
 	// Priority and Order do not restrict requests and are ignored by Count, but they are part of a route's identity.
 	Priority, Order int32
+}
+
+// PathCondition is the name of the header condition that holds path_regex. No header has this name.
+const PathCondition = ":path"
+
+// CutPathRegex separates path_regex, or "", from the conditions on real headers.
+func CutPathRegex(headers []*resourcev1.FieldMatch) (regex string, others []*resourcev1.FieldMatch) {
+	for i, m := range headers {
+		if m.GetName() == PathCondition {
+			return m.GetRegex(), slices.Concat(headers[:i], headers[i+1:])
+		}
+	}
+	return "", headers
 }
 
 // ConditionsOf returns a route's conditions without copying its slices.

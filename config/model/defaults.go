@@ -45,3 +45,6 @@ const DefaultTracingService = "pyserve"
 
 // MaxRateRequests is the upper bound of a rate limit's requests and burst.
 const MaxRateRequests = 1_000_000
+
+// NoClientIPHeader is the value of server.client_ip_header with which no forwarding header is trusted.
+const NoClientIPHeader = "off"

@@ -49,6 +49,8 @@ func FormatMessage(m protoreflect.Message) string {
 var unset = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.LoadBalancing.panic_percent": strconv.Itoa(DefaultPanicPercent),
 	"pyserve.resource.v1.Sticky.same_site":            "lax",
+	"pyserve.resource.v1.Sticky.path":                 `"/"`,
+	"pyserve.resource.v1.ForwardAuth.relay":           "true",
 	"pyserve.resource.v1.Pool.send_proxy_protocol":    "off",
 	"pyserve.resource.v1.Pool.http2":                  "auto",
 }

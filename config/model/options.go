@@ -37,6 +37,7 @@ var (
 var matchFields = []protoreflect.Name{
 	"path", "match", "hosts", "listeners", "methods", "headers", "query", "clients", "priority", "rank", "order", "host_condition",
 	"pool", "split", "backends", "forward_path", "strip_prefix", "respond_variables", "tcp",
+	"path_condition", "request_variables", "sha1_passwords",
 }
 
 // listedOptions come first in diffs and explanations. Other options follow in field order.
@@ -44,6 +45,7 @@ var listedOptions = []Option{
 	{Name: "strip_path", implicit: true},
 	{Name: "preserve_host", implicit: true},
 	{Name: "timeouts", NeedsBackend: true},
+	{Name: "https"},
 	{Name: "ip"},
 	{Name: "rate_limit", isLimit: true},
 	{Name: "auth"},

@@ -32,8 +32,13 @@ const (
 	VariableMethod
 	// VariableRequestID is the request's X-Request-ID.
 	VariableRequestID
+	// VariablePort is the port to which the client connected.
+	VariablePort
+	// VariableHeader is a header of the client's request.
+	VariableHeader
 )
 
+// VariableNames lists the variables that response bodies expand too. It lacks {port}, which is literal text there.
 var VariableNames = map[string]Variable{
 	"path": VariablePath, "host": VariableHost, "query": VariableQuery, "client_ip": VariableClientIP,
 	"scheme": VariableScheme, "method": VariableMethod, "request_id": VariableRequestID,
@@ -50,6 +55,8 @@ type TemplatePart struct {
 	Variable Variable
 	// Group is the capture group's name, for VariableGroup.
 	Group string
+	// Header is the header's name in lower case, for VariableHeader.
+	Header string
 }
 
 // Template is a string with request variables.
@@ -108,6 +115,8 @@ var otherNames = map[string]string{
 	"http.request.scheme": "{scheme}", "http.request.method": "{method}", "http.request.uuid": "{request_id}",
 }
 
+var headerVariable = regexp.MustCompile("^header:[\\w!#$%&'*+.^`|~-]{1,128}$")
+
 func variablePart(name string, groups []string) (TemplatePart, error) {
 	variable, known := VariableNames[name]
 	switch group := slices.Contains(groups, name); {
@@ -117,6 +126,12 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 		return TemplatePart{Variable: VariableGroup, Group: name}, nil
 	case known:
 		return TemplatePart{Variable: variable}, nil
+	case name == "port":
+		return TemplatePart{Variable: VariablePort}, nil
+	case headerVariable.MatchString(name):
+		return TemplatePart{Variable: VariableHeader, Header: strings.ToLower(name[len("header:"):])}, nil
+	case strings.HasPrefix(name, "header:"):
+		return TemplatePart{}, errors.New("invalid header name: expected a variable such as {header:User-Agent}")
 	}
 	if strings.Trim(name, "0123456789") == "" && name != "" {
 		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: "+
@@ -166,6 +181,11 @@ func ParseBody(text string, groups []string) (Template, error) {
 		parts = append(parts, TemplatePart{Literal: text[rest:]})
 	}
 	return parts, nil
+}
+
+// Has reports whether the template uses a variable.
+func (t Template) Has(v Variable) bool {
+	return slices.ContainsFunc(t, func(part TemplatePart) bool { return part.Variable == v })
 }
 
 func (t Template) CountVariables() (n int) {

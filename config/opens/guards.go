@@ -44,7 +44,8 @@ func newGuards(before, after *model.Resources) *guards {
 		})
 	}
 	old, next := before.Listener.GetTrustedProxies(), after.Listener.GetTrustedProxies()
-	g.trustsMore = len(outside(next, old)) > 0
+	otherHeader := before.Listener.GetClientIpHeader() != after.Listener.GetClientIpHeader()
+	g.trustsMore = len(outside(next, old)) > 0 || otherHeader && len(next) > 0
 	g.distrusted, _ = ipset.Of(outside(old, next))
 	return g
 }
@@ -160,8 +161,12 @@ func (g *guards) weakenedAuth(a, b *resourcev1.Auth) string {
 		return g.newLines(x.GetKeysFile(), y.GetKeysFile(), "auth has a new API key")
 	case a.GetForward() != nil && b.GetForward() != nil:
 		x, y := a.GetForward(), b.GetForward()
-		if x.GetUrl() != y.GetUrl() || !slices.Equal(x.GetRequestHeaders(), y.GetRequestHeaders()) {
+		if x.GetUrl() != y.GetUrl() || !slices.Equal(x.GetRequestHeaders(), y.GetRequestHeaders()) ||
+			!slices.EqualFunc(x.GetHeaders(), y.GetHeaders(), sameField) {
 			return "auth sends a different request to the auth service"
+		}
+		if y.GetInsecureSkipVerify() && !x.GetInsecureSkipVerify() {
+			return "auth no longer verifies the auth service's certificate"
 		}
 		return ""
 	case a.GetJwt() != nil && b.GetJwt() != nil:
@@ -170,6 +175,10 @@ func (g *guards) weakenedAuth(a, b *resourcev1.Auth) string {
 		return weakenedOIDC(a.GetOidc(), b.GetOidc())
 	}
 	return "auth has another method"
+}
+
+func sameField(a, b *resourcev1.Field) bool {
+	return a.GetName() == b.GetName() && a.GetValue() == b.GetValue()
 }
 
 // newLines returns reason if the second file has a line that the first one lacks.
@@ -251,7 +260,9 @@ func (g *guards) weakenedTLS(at cell, host string, a, b *route) string {
 			return "clients can set the header " + m.GetName()
 		}
 		supplied := func(s *resourcev1.ClientAuth) bool {
-			return verifies(s) && strings.EqualFold(s.GetSubjectHeader(), m.GetName())
+			return verifies(s) && slices.ContainsFunc(model.CertificateHeaders(s), func(header string) bool {
+				return strings.EqualFold(header, m.GetName())
+			})
 		}
 		if at.before.strips(m.GetName()) && supplied(to) && !supplied(from) {
 			return "client certificates can now match the condition on " + m.GetName()
@@ -265,8 +276,13 @@ func (g *guards) weakenedTLS(at cell, host string, a, b *route) string {
 		return "client certificate no longer required"
 	case !verifies(to):
 		return "client certificate no longer verified"
-	case !at.after.strips(from.GetSubjectHeader()):
-		return "clients can set the header " + from.GetSubjectHeader()
+	case from.VerifyDepth != nil && (to.VerifyDepth == nil || to.GetVerifyDepth() > from.GetVerifyDepth()):
+		return "client_auth accepts longer chains"
+	}
+	for _, header := range model.CertificateHeaders(from) {
+		if !at.after.strips(header) {
+			return "clients can set the header " + header
+		}
 	}
 	return g.once([2]*resourcev1.ClientAuthRule{before, after}, func() string {
 		return weakenedTrust(before, after)

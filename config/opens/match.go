@@ -43,7 +43,7 @@ func lostCondition(before, after *resourcev1.Route) string {
 func lostRequestCondition(before, after *resourcev1.Route) string {
 	for i, m := range before.GetHeaders() {
 		if !diff.CoversConditions(before.GetHeaders()[i:i+1], after.GetHeaders()) {
-			return m.GetName()
+			return strings.Replace(m.GetName(), model.PathCondition, "path_regex", 1)
 		}
 	}
 	switch {

@@ -43,11 +43,12 @@ func (r *Router) Lookup(listener, host, path string) (route string, certain bool
 	r.steps += 1 + 10*len(matching)
 	for _, rule := range r.listeners[listener].candidates(matching) {
 		c := model.ConditionsOf(rule.Route)
-		if len(c.Methods) > 0 && !slices.Contains(c.Methods, http.MethodGet) ||
+		pathRegex, headers := model.CutPathRegex(c.Headers)
+		if len(c.Methods) > 0 && !slices.Contains(c.Methods, http.MethodGet) || !r.Regexp(pathRegex).MatchString(path) ||
 			rule.GetMatch() == matchRegex && !r.Regexp(rule.GetPath()).MatchString(path) {
 			continue
 		}
-		c.Methods = nil
+		c.Methods, c.Headers = nil, headers
 		return rule.name, c.Count() == 0
 	}
 	return "", true

@@ -177,7 +177,9 @@ func (t *table) listener(name string) *listener {
 		l.entries = []*resourcev1.ClientAuthRule{{Settings: settings}}
 	}
 	for i, entry := range slices.Backward(l.entries) {
-		l.subjectHeaders = append(l.subjectHeaders, strings.ToLower(entry.GetSettings().GetSubjectHeader()))
+		for _, header := range model.CertificateHeaders(entry.GetSettings()) {
+			l.subjectHeaders = append(l.subjectHeaders, strings.ToLower(header))
+		}
 		if len(entry.GetListeners()) > 0 && !slices.Contains(entry.GetListeners(), name) {
 			continue
 		}

@@ -18,6 +18,9 @@ func CheckRedirect(t model.Template) error {
 	if len(t) == 0 {
 		return errors.New("missing value: expected the redirect target")
 	}
+	if err := CheckNoHeader(t); err != nil {
+		return err
+	}
 	if t[0].Variable == model.VariablePath {
 		return nil
 	}
@@ -35,6 +38,14 @@ func CheckRedirect(t model.Template) error {
 		return checkAuthority(append(model.Template{{Literal: authority}}, t[1:]...))
 	}
 	return errors.New("the target is not an absolute URL or path: it must begin with https://, http://, / or {path}")
+}
+
+// CheckNoHeader rejects {header:NAME} in the template of a URL or path, which it would let clients choose.
+func CheckNoHeader(t model.Template) error {
+	if t.Has(model.VariableHeader) {
+		return errors.New("{header:NAME} is not allowed in a URL or path: remove it")
+	}
+	return nil
 }
 
 // checkAuthority validates the authority of a redirect target, between "https://" and the path. It rejects regex
@@ -60,6 +71,7 @@ func checkAuthority(t model.Template) error {
 			return authorityEnds(named)
 		case model.VariableHost:
 			named = true
+		case model.VariablePort:
 		default:
 			return errors.New("{host} is the only variable allowed in the host: add a / before other variables")
 		}

@@ -27,8 +27,9 @@ type TemplateUse struct {
 	Groups []string
 }
 
-// CheckTemplates validates the templates of a route whose path regex has the given capture groups.
-func (r *Reader) CheckTemplates(uses []TemplateUse, groups []string) {
+// CheckTemplates validates the templates of a route whose path regex has the given capture groups. It reports
+// whether they use {port} or {header:NAME}, which older releases lack.
+func (r *Reader) CheckTemplates(uses []TemplateUse, groups []string) (requestVariables bool) {
 	slices.SortStableFunc(uses, func(a, b TemplateUse) int { return cmp.Compare(a.At.Line, b.At.Line) })
 	for _, use := range uses {
 		known := groups
@@ -45,7 +46,12 @@ func (r *Reader) CheckTemplates(uses []TemplateUse, groups []string) {
 			}
 			r.Errorf(use.At, "%s: %s", QuoteUnlessSecret(use.At, use.Text), err)
 		}
+		if t.Has(model.VariablePort) || t.Has(model.VariableHeader) {
+			r.Uses(5, "{port} or {header:NAME}")
+			requestVariables = true
+		}
 	}
+	return requestVariables
 }
 
 var isPrice = regexp.MustCompile(`^\$[0-9][.,][0-9]`)

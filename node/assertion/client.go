@@ -200,7 +200,7 @@ func (c *client) listenerFor(u *url.URL) *report.Listener {
 		return nil
 	}
 	isPublicPort := slices.ContainsFunc(c.listeners, func(l *report.Listener) bool { // server.https_port
-		return secure && l.Table != nil && l.Table.HTTPS != nil && l.Table.HTTPS.Port == int(port)
+		return secure && l.Table != nil && l.Table.HTTPSPort == int(port)
 	})
 	exact := find(func(l *report.Listener) bool { return l.HasPort(uint32(port)) })
 	if exact != nil || port != standard && !isPublicPort {

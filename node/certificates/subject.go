@@ -66,10 +66,15 @@ type rdnSET []rawAttribute
 
 // Subject formats a certificate's subject like `openssl x509 -nameopt RFC2253` and nginx's $ssl_client_s_dn, for
 // example "CN=alice,O=Example". The result is printable ASCII, so it is safe in a header.
-func Subject(c *x509.Certificate) string {
+func Subject(c *x509.Certificate) string { return formatName(c.RawSubject) }
+
+// Issuer is like [Subject], for the certificate's issuer.
+func Issuer(c *x509.Certificate) string { return formatName(c.RawIssuer) }
+
+func formatName(der []byte) string {
 	var names []rdnSET
-	if _, err := asn1.Unmarshal(c.RawSubject, &names); err != nil {
-		return "" // unreachable: x509 has already parsed the subject
+	if _, err := asn1.Unmarshal(der, &names); err != nil {
+		return "" // unreachable: x509 has already parsed the name
 	}
 	var out strings.Builder
 	for _, set := range slices.Backward(names) {

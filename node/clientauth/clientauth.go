@@ -11,6 +11,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/credentials"
@@ -22,15 +23,18 @@ type Rule struct {
 	// Mode and CAs are ClientAuth and ClientCAs of [tls.Config].
 	Mode tls.ClientAuthType
 	CAs  *x509.CertPool
-	// ID identifies the mode, the CAs and the CRLs.
+	// ID identifies the mode, the CAs, the CRLs and the depth.
 	ID [sha256.Size]byte
 	// SubjectHeader carries the subject of the client's certificate. It is empty if the mode is off or
 	// unverified.
 	SubjectHeader string
+	// IssuerHeader, VerifyHeader and CertificateHeader are the optional headers. They are empty if the mode is off.
+	IssuerHeader, VerifyHeader, CertificateHeader string
 
-	hosts   []string
-	anchors map[string]bool // the CAs, in DER
-	revoked credentials.Revocations
+	maxDepth int // the maximum number of intermediate CAs
+	hosts    []string
+	anchors  map[string]bool // the CAs, in DER
+	revoked  credentials.Revocations
 }
 
 // NewRule compiles an entry. Errors start with the invalid config key.
@@ -47,6 +51,13 @@ func NewRule(entry *resourcev1.ClientAuthRule) (*Rule, error) {
 		r.Mode = tls.RequireAndVerifyClientCert
 	}
 	r.ID = sha256.Sum256(fmt.Appendf(nil, "%d\n%s%s", settings.GetMode(), settings.GetCaPem(), entry.GetCrlPem()))
+	r.maxDepth = math.MaxInt
+	if settings.VerifyDepth != nil {
+		r.maxDepth = int(settings.GetVerifyDepth())
+		r.ID = sha256.Sum256(fmt.Appendf(r.ID[:], "%d", r.maxDepth))
+	}
+	r.IssuerHeader, r.VerifyHeader = settings.GetIssuerHeader(), settings.GetVerifyHeader()
+	r.CertificateHeader = settings.GetCertificateHeader()
 	r.CAs, r.anchors = x509.NewCertPool(), map[string]bool{}
 	if hasCA := r.CAs.AppendCertsFromPEM(settings.GetCaPem()); r.Mode == tls.RequestClientCert {
 		return r, nil
@@ -70,6 +81,7 @@ var (
 	errOtherRule = errors.New("the host and the TLS server name match different entries")
 	errMissing   = errors.New("the connection has no client certificate")
 	errUntrusted = errors.New("the client certificate's CA is no longer trusted")
+	errTooDeep   = errors.New("the client certificate has more intermediate CAs than verify_depth allows")
 	errRevoked   = errors.New("the client certificate or its CA is revoked")
 )
 
@@ -88,7 +100,11 @@ func (r *Rule) Verify(chains [][]*x509.Certificate) error {
 			if !isRoot && r.revoked.Has(c) {
 				return errRevoked
 			}
-			if r.anchors[string(c.Raw)] {
+			switch {
+			case !r.anchors[string(c.Raw)] || err == nil:
+			case i-1 > r.maxDepth:
+				err = errTooDeep
+			default:
 				err = nil
 			}
 		}
@@ -158,6 +174,10 @@ func (s *Rules) For(host []byte) *Rule {
 type Handshake struct {
 	ServerName []byte // see [ServerName]
 	Chains     [][]*x509.Certificate
+	// Issuer is the issuer of the verified client certificate, or nil.
+	Issuer []byte
+	// Certificate returns the client's certificate, verified or not, as percent-encoded PEM. It is nil without one.
+	Certificate func() []byte
 }
 
 // ServerName converts a TLS server name to the argument of [Rules.For].
@@ -192,7 +212,7 @@ func (s *Rules) FailureReason(state tls.ConnectionState, err error) string {
 		return "client_certificate_revoked"
 	case isInvalid && invalid.Reason == x509.Expired:
 		return "client_certificate_expired"
-	case isUnverified, errors.Is(err, errUntrusted):
+	case isUnverified, errors.Is(err, errUntrusted), errors.Is(err, errTooDeep):
 		return "client_certificate_untrusted"
 	case required && state.CipherSuite != 0 && len(state.PeerCertificates) == 0:
 		return "client_certificate_missing" // crypto/tls has no type for this error

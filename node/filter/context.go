@@ -54,6 +54,8 @@ type Engine interface {
 	LoginFilters() []LoginFilter
 	// LoginVersion returns a number that changes whenever the result of LoginFilters may.
 	LoginVersion() uint64
+	// HTTPSPort returns the port for redirects to HTTPS.
+	HTTPSPort() int
 }
 
 // Target is the request target, as routed and as forwarded.

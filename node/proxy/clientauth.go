@@ -3,8 +3,13 @@ package proxy
 import (
 	"bytes"
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"net"
 	"net/http"
+	"net/url"
+	"strings"
+	"sync"
 
 	"github.com/pyserve/pyserve/node/certificates"
 	"github.com/pyserve/pyserve/node/clientauth"
@@ -30,23 +35,51 @@ func TLSFromState(state tls.ConnectionState) *ClientTLS {
 	c := &ClientTLS{handshake: clientauth.Handshake{ServerName: clientauth.ServerName(state.ServerName)}}
 	if chains := state.VerifiedChains; len(chains) > 0 {
 		c.handshake.Chains, c.subject = chains, []byte(certificates.Subject(chains[0][0]))
+		c.handshake.Issuer = []byte(certificates.Issuer(chains[0][0]))
+	}
+	if sent := state.PeerCertificates; len(sent) > 0 {
+		c.handshake.Certificate = sync.OnceValue(func() []byte { return escapedPEM(sent[0]) })
 	}
 	return c
 }
 
-// setSubject removes all subject headers from the request, and adds the header of the connection's rule.
-func (x *Exchange) setSubject() {
-	own := ""
-	if x.client.Subject != nil {
-		own = x.table.ClientAuth.For(x.handshake.ServerName).SubjectHeader
+// escapedPEM encodes a certificate like nginx's $ssl_client_escaped_cert.
+func escapedPEM(c *x509.Certificate) []byte {
+	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})
+	return []byte(strings.ReplaceAll(url.QueryEscape(string(text)), "+", "%20"))
+}
+
+var verifySuccess, verifyFailed, verifyNone = []byte("SUCCESS"), []byte("FAILED"), []byte("NONE")
+
+// setCertificateHeaders removes the headers of all rules from the request, and adds those of the connection's rule.
+func (x *Exchange) setCertificateHeaders() {
+	for _, name := range x.table.CertificateHeaders {
+		x.Request.Reserve(name, nil, nil)
 	}
-	for _, name := range x.table.SubjectHeaders {
-		if name != own {
-			x.Request.Reserve(name, nil, nil)
+	if x.handshake == nil {
+		return
+	}
+
+	set := func(name string, value []byte) {
+		if name != "" && value != nil {
+			x.subjectHead = x.Request.Reserve(name, value, x.subjectHead)
 		}
 	}
-	if own != "" { // last, since another name may be a variant of this one
-		x.subjectHead = x.Request.Reserve(own, x.client.Subject, x.subjectHead)
+	rule := x.table.ClientAuth.For(x.handshake.ServerName)
+	switch {
+	case rule.SubjectHeader != "" && x.client.Subject != nil:
+		set(rule.SubjectHeader, x.client.Subject)
+		set(rule.IssuerHeader, x.handshake.Issuer)
+		set(rule.VerifyHeader, verifySuccess)
+	case rule.Mode == tls.RequestClientCert && x.handshake.Certificate != nil:
+		set(rule.VerifyHeader, verifyFailed)
+	default: // also for an unverified certificate that an earlier config accepted
+		set(rule.VerifyHeader, verifyNone)
+		return
+	}
+	if rule.CertificateHeader != "" && x.handshake.Certificate != nil {
+		set(rule.CertificateHeader, x.handshake.Certificate())
+		x.client.SendsCertificate = true
 	}
 }
 

@@ -80,7 +80,7 @@ func (x *Exchange) Detach() bool {
 // reset clears the per-request state.
 func (x *Exchange) reset() {
 	x.requestState, x.result, x.sleepFailure, x.offLoop = requestState{}, result{}, nil, false
-	x.claims.claimSet = claimSet{}
+	x.claims.claimSet, x.client.SendsCertificate = claimSet{}, false
 	x.backend.reset()
 }
 

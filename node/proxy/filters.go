@@ -7,6 +7,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/filter/fault"
+	"github.com/pyserve/pyserve/node/filter/https"
 	"github.com/pyserve/pyserve/node/filter/ip"
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
@@ -24,6 +25,7 @@ import (
 // filterTable lists all filters by config key, in execution order for every phase.
 //
 //   - error_pages and compression must see the backend's headers before any edits.
+//   - https precedes all checks, so that no client is asked for credentials over plain HTTP.
 //   - ip is the cheapest check, and a denied client must learn nothing about the route.
 //   - cors precedes rate_limit and auth, because preflights carry no credentials.
 //   - rate_limit precedes auth, to limit password guessing. A limit per user has a second step after auth.
@@ -34,6 +36,7 @@ import (
 var filterTable = []filterEntry{
 	{"error_pages", nonblocking, optionWithEnv((*resourcev1.Route).GetErrorPages, errorpage.New)},
 	{"compression", nonblocking, option((*resourcev1.Route).GetCompression, compression.New)},
+	{"https", nonblocking, compileHTTPS},
 	{"ip", nonblocking, optionWithEnv((*resourcev1.Route).GetIp, ip.New)},
 	{"cors", nonblocking, option((*resourcev1.Route).GetCors, cors.New)},
 	{"security_headers", nonblocking, option((*resourcev1.Route).GetSecurityHeaders, security.New)},
@@ -72,6 +75,7 @@ type Env struct {
 	filter.Env
 	Auth     *auth.Set
 	Backends *upstream.Registry
+	NoLocal  bool                             // see [upstream.Spec]
 	Pool     func(name string) *upstream.Pool // returns nil if the bundle has no such pool
 	Files    func(*resourcev1.Route) (*files.Server, error)
 }
@@ -144,6 +148,11 @@ func compileOIDC(spec *routeSpec) (filter.Filter, error) {
 
 // The remaining options also take part in forwarding, so the route keeps them.
 
+func compileHTTPS(spec *routeSpec) (filter.Filter, error) {
+	spec.route.https = https.New(spec.resource)
+	return orNil(spec.route.https), nil
+}
+
 func compileRewrite(spec *routeSpec) (_ filter.Filter, err error) {
 	spec.route.rules.Path, err = rewrite.NewPath(spec.resource)
 	return orNil(spec.route.rules.Path), err
@@ -152,6 +161,7 @@ func compileRewrite(spec *routeSpec) (_ filter.Filter, err error) {
 func compileRequestHeaders(spec *routeSpec) (filter.Filter, error) {
 	edits, host, err := rewrite.NewRequestEdits(spec.resource)
 	spec.route.rules.Host = host
+	spec.route.rules.NoUnderscores = spec.resource.GetRequestHeaders().GetRemoveUnderscores()
 	return orNil(edits), err
 }
 
@@ -162,7 +172,7 @@ func compileResponseHeaders(spec *routeSpec) (_ filter.Filter, err error) {
 
 func compileMirror(spec *routeSpec) (_ filter.Filter, err error) {
 	if settings := spec.resource.GetMirror(); settings != nil {
-		spec.route.mirror, err = mirror.New(spec.env.Backends, spec.env.Pool, settings)
+		spec.route.mirror, err = mirror.New(spec.env.Backends, spec.env.NoLocal, spec.env.Pool, settings)
 	}
 	return orNil(spec.route.mirror), err
 }

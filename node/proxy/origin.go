@@ -181,6 +181,7 @@ func (o *origin) Detach(run func(*filter.Context, source.Origin)) bool {
 	x.Request, x.table, x.route, x.shard = from.Request.Clone(), table, from.route, from.shard
 	x.downstream = noClient{version: from.downstream.Version()}
 	x.client = forwarded.Client{Peer: from.client.Peer, Secure: from.client.Secure, Subject: from.client.Subject}
+	x.client.SendsCertificate = from.client.SendsCertificate
 	x.readClient()
 	x.ctx.Target, x.part = cloneTarget(from.ctx.Target), from.part
 	x.backend.selection.Begin(&x.route.Policy, &x.Request, x.ctx.Target.Path, x.client.RealIP)

@@ -19,6 +19,7 @@ type part struct {
 	requestHeaders  *rewrite.RequestEdits
 	responseHeaders *rewrite.ResponseEdits
 	respond         source.Responder
+	noUnderscores   bool // request_headers.remove_underscores
 }
 
 // compileParts compiles the parts of a route's split, or returns nil if none has edits or a response.
@@ -36,6 +37,7 @@ func compileParts(r *resourcev1.Route, inherited rewriteRules) ([]part, error) {
 			Respond: from.Respond, RespondVariables: from.RespondVariables,
 		}
 		p := &parts[i]
+		p.noUnderscores = from.GetRequestHeaders().GetRemoveUnderscores()
 		var errs [4]error
 		if p.path = inherited.Path; from.Rewrite != nil {
 			p.path, errs[0] = rewrite.NewPath(own)

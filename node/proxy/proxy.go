@@ -36,16 +36,23 @@ type Table struct {
 	Routes   *route.Table[*Route]
 	// Trusted lists the networks of trusted proxies; see package forwarded. IPv4 networks are not mapped into IPv6.
 	Trusted []netip.Prefix
+	// AddressHeader and Port are AddressHeader and ListenerPort of [forwarded.Client].
+	AddressHeader string
+	Port          uint16
+	// HTTPSPort is the port for the routes' redirects to HTTPS. Zero means 443.
+	HTTPSPort int
 	// HTTPS, if not nil, redirects requests to HTTPS.
 	HTTPS *HTTPSRedirect
 	// Forwarded, if not nil, reports whether a TCP route handles the TLS connections for a host.
 	Forwarded func(host []byte) bool
 	// Scoped is the listener's certificate selector if any certificate has hosts or listeners, and otherwise nil.
 	Scoped *certificates.Selector
+	// AnyServerName lets a connection serve the hosts of other certificate entries.
+	AnyServerName bool
 	// ClientAuth, if not nil, holds the listener's rules for client certificates.
 	ClientAuth *clientauth.Rules
-	// SubjectHeaders names the subject headers of all listeners' rules. They are removed from requests.
-	SubjectHeaders []string
+	// CertificateHeaders names the headers of all listeners' rules. They are removed from requests.
+	CertificateHeaders []string
 	// HSTS, if set, is the Strict-Transport-Security header line added to HTTPS responses that lack that header.
 	HSTS string
 	// AltSvc, if set, is the Alt-Svc line that advertises HTTP/3.

@@ -52,6 +52,8 @@ func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
 		d.unsure = true
 	case t.redirectsToHTTPS(found) && !k.Encrypted:
 		d.redirected = t.servesHost(k.Host)
+	case ok && !k.Encrypted && found.https.Redirects(method != nil):
+		d.redirected = true
 	case ok:
 		d.Route = found
 	}

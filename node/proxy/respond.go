@@ -57,9 +57,13 @@ func (x *Exchange) filterResponse(r *filter.Response) *Failure {
 		h.AddBytes("X-Request-ID", x.client.RequestID)
 	}
 	if t := x.table; t != nil {
+		hsts := t.HSTS
+		if x.route != nil {
+			hsts = x.route.https.HSTS(hsts)
+		}
 		// RFC 6797 section 7.2 forbids HSTS over plain HTTP.
-		if t.HSTS != "" && x.client.HTTPS() && !h.Has("strict-transport-security") {
-			h.Buf = append(h.Buf, t.HSTS...)
+		if hsts != "" && x.client.HTTPS() && !h.Has("strict-transport-security") {
+			h.Buf = append(h.Buf, hsts...)
 		}
 		if t.AltSvc != "" && x.client.Secure && x.downstream.Version() != "3.0" &&
 			(t.AltSvcEnd.IsZero() || !x.ctx.Start.After(t.AltSvcEnd)) {

@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/cors"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
+	"github.com/pyserve/pyserve/node/filter/https"
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
@@ -59,6 +60,7 @@ type Route struct {
 	mirror      *mirror.Filter
 
 	cache      *cache.Route
+	https      *https.Filter
 	cors       *cors.Policy
 	login      filter.LoginFilter
 	identifier filter.Identifier
@@ -75,6 +77,7 @@ type rewriteRules struct {
 	Path            *rewrite.Path
 	ResponseHeaders *rewrite.ResponseEdits
 	Host            rewrite.Template // replaces the forwarded Host
+	NoUnderscores   bool             // request_headers.remove_underscores
 }
 
 // NewRoute compiles a route, except for its match conditions. The caller must close the pool. For a route

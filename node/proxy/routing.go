@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"net/http"
 	"net/netip"
@@ -10,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/node/filter/cors"
+	"github.com/pyserve/pyserve/node/filter/https"
 	"github.com/pyserve/pyserve/node/route"
 	"github.com/pyserve/pyserve/node/wire/grpcweb"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -20,7 +22,7 @@ import (
 func (x *Exchange) findRoute() *Failure {
 	r := &x.Request
 	if x.table != nil && x.table.ClientAuth != nil {
-		x.setSubject()
+		x.setCertificateHeaders()
 	}
 	x.readClient()
 	if x.table == nil {
@@ -51,7 +53,7 @@ func (x *Exchange) findRoute() *Failure {
 	if !reserved {
 		found, f = x.lookUp(host, path, cors.Announced(r))
 	}
-	if f == nil && x.table.ClientAuth != nil && !x.redirectsToHTTPS(found) {
+	if f == nil && x.table.ClientAuth != nil && !x.redirectsToHTTPS(found) && !x.routeRedirectsToHTTPS(found) {
 		f = x.checkClientAuth(host)
 	}
 	switch {
@@ -82,6 +84,7 @@ func (req *request) readClient() {
 	var trusted []netip.Prefix
 	if req.table != nil {
 		trusted = req.table.Trusted
+		req.client.AddressHeader, req.client.ListenerPort = req.table.AddressHeader, req.table.Port
 	}
 	req.client.Read(&req.Request, trusted)
 }
@@ -118,7 +121,8 @@ func (req *request) readPath() ([]byte, *Failure) {
 // checkMisdirected rejects a request that is in a proxy loop, or whose host belongs to a TCP route or to another
 // certificate entry.
 func (x *Exchange) checkMisdirected(host []byte) *Failure {
-	if x.table.Scoped != nil && x.handshake != nil && x.table.Scoped.IsMisdirected(x.handshake.ServerName, host) {
+	if x.table.Scoped != nil && !x.table.AnyServerName && x.handshake != nil &&
+		x.table.Scoped.IsMisdirected(x.handshake.ServerName, host) {
 		f := refused(http.StatusMisdirectedRequest, "This host needs a TLS connection of its own.", nil)
 		f.setting = "ssl.certificates: the host and the TLS server name match different entries"
 		return f
@@ -339,19 +343,14 @@ func (x *Exchange) redirectToHTTPS(host []byte) *Failure {
 	if !x.table.servesHost(host) {
 		return refused(http.StatusNotFound, "No route or certificate matches this host.", nil)
 	}
-	r := x.ctx.Respond(http.StatusPermanentRedirect, nil)
-	out := append(append(r.Header.Buf, "Location: https://"...), http1.WithoutPort(x.Request.Authority())...)
-	if port := x.table.HTTPS.Port; port != 443 {
-		out = strconv.AppendInt(append(out, ':'), int64(port), 10)
-	}
-	if path := x.Request.Path(); len(path) > 0 {
-		out = append(out, path...)
-	} else {
-		out = append(out, '/')
-	}
-	if query, ok := x.Request.Query(); ok {
-		out = append(append(out, '?'), query...)
-	}
-	r.Header.Buf = append(out, "\r\n"...)
-	return x.respond(r)
+	sent := http1.WithoutPort(x.Request.Authority())
+	return x.respond(https.Redirect(&x.ctx, http.StatusPermanentRedirect, sent, x.table.HTTPS.Port))
 }
+
+// routeRedirectsToHTTPS reports whether the https option of found, which may be nil, redirects the request.
+func (req *request) routeRedirectsToHTTPS(found *Route) bool {
+	return found != nil && !req.client.HTTPS() && found.https.Redirects(cors.Announced(&req.Request) != nil)
+}
+
+// HTTPSPort implements [filter.Engine].
+func (x *Exchange) HTTPSPort() int { return cmp.Or(x.table.HTTPSPort, 443) }

@@ -118,8 +118,9 @@ func (tr *translator) tlsIdentity(b *upstream.Backend) upstream.Identity {
 func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 	r := &tr.req.Request
 	list := r.List()
+	noUnderscores := tr.req.route.rules.NoUnderscores || tr.req.part != nil && tr.req.part.noUnderscores
 	for i := range list {
-		if list[i].Hop {
+		if list[i].Hop || noUnderscores && bytes.IndexByte(r.Name(i), '_') >= 0 && !r.IsReserved(i) {
 			continue
 		}
 		switch list[i].ID {

@@ -21,8 +21,12 @@ func (t *Table[T]) Claims(host, path []byte, r Request, accept func(T) bool) boo
 
 // rulesFor returns the matching rule, preceded by the rules that would have won had their conditions matched.
 func (t *Table[T]) rulesFor(host, path []byte, r Request) (rules []int32) {
-	l := lookup{request: r, host: host, budget: t.budget}
-	l.onMiss = func(rule int32, _ *conditions, _ int) { rules = append(rules, rule) }
+	l := lookup{request: r, host: host, path: path, budget: t.budget}
+	l.onMiss = func(rule int32, _ *conditions, miss int) {
+		if miss != missPath {
+			rules = append(rules, rule)
+		}
+	}
 	for _, at := range t.searchOrder(host, path) {
 		if rule := t.findIn(at.hostRules, path, &l); rule >= 0 {
 			return append(rules, rule)

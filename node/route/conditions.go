@@ -31,6 +31,7 @@ type conditions struct {
 	text    string // identifies the conditions
 	count   int
 	order   int32
+	path    *regexp.Regexp // path_regex, or nil
 	methods []string
 	headers []condition
 	query   []condition
@@ -60,7 +61,13 @@ func (c *expressions) conditions(from model.Conditions) (*conditions, *RuleError
 		text: from.String(), count: count, order: from.Order, methods: from.Methods, clients: clients, size: clients.Size(),
 	}
 	var err *RuleError
-	if made.headers, err = c.fields("headers", from.Headers); err != nil {
+	pathRegex, headers := model.CutPathRegex(from.Headers)
+	if pathRegex != "" {
+		if made.path, invalid = c.compile(pathRegex); invalid != nil {
+			return nil, &RuleError{Field: "path_regex", Reason: invalid.Error()}
+		}
+	}
+	if made.headers, err = c.fields("headers", headers); err != nil {
 		return nil, err
 	}
 	made.query, err = c.fields("query", from.Query)
@@ -129,6 +136,7 @@ func (c *conditions) String() string {
 // query parameter conditions.
 const (
 	noMiss = -1 - iota
+	missPath
 	missMethod
 	missClient
 	missUnknownClient
@@ -139,6 +147,9 @@ const (
 func (c *conditions) firstMiss(l *lookup) int {
 	if c == nil {
 		return noMiss
+	}
+	if c.path != nil && !l.matches(c.path, l.path) {
+		return missPath
 	}
 	if len(c.methods) > 0 && !c.hasMethod(l.request.MethodName()) {
 		return missMethod
@@ -179,6 +190,8 @@ func (c *conditions) hasMethod(name []byte) bool {
 // reason describes a failed condition.
 func (c *conditions) reason(miss int) string {
 	switch {
+	case miss == missPath:
+		return "the path does not match path_regex"
 	case miss == missMethod:
 		return "the method is not " + strings.Join(c.methods, " or ")
 	case miss == missClient:

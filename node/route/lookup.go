@@ -28,6 +28,7 @@ var ErrTooLong = errors.New("request too large to match against all regexes and 
 type lookup struct {
 	request Request
 	host    []byte   // canonical
+	path    []byte   // normalized
 	onMiss  missFunc // may be nil
 	budget  int      // in bytes; once negative, nothing matches and the result is invalid
 	spent   int

@@ -277,7 +277,7 @@ func (r *Rule[T]) slotIn(n *node) *slot {
 // allocates only to join repeated headers and to decode query parameters for regexes. The only possible error
 // is ErrTooLong.
 func (t *Table[T]) Lookup(host, path []byte, r Request) (value T, ok bool, err error) {
-	l := lookup{request: r, host: host, budget: t.budget}
+	l := lookup{request: r, host: host, path: path, budget: t.budget}
 	rule := t.find(host, path, &l)
 	switch {
 	case l.budget < 0:

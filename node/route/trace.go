@@ -28,7 +28,7 @@ const maxMissed = 10
 // result is empty if no rule applies to the host.
 func (t *Table[T]) Trace(host, path []byte, r Request) []Step[T] {
 	var steps []Step[T]
-	l := lookup{request: r, host: host, budget: t.budget}
+	l := lookup{request: r, host: host, path: path, budget: t.budget}
 	for _, at := range t.searchOrder(host, path) {
 		step := Step[T]{Host: at.host, Priority: at.priority}
 		l.onMiss = func(rule int32, cond *conditions, miss int) {

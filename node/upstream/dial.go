@@ -17,7 +17,7 @@ func (b *Backend) connect(ctx context.Context, port uint32) (conn net.Conn, err 
 	if b.set != nil {
 		conn, err = b.connectByName(ctx, port)
 	} else {
-		conn, err = b.registry.options.DialContext(ctx, "tcp", withPort(b.Endpoint(), port))
+		conn, err = b.registry.dial(ctx, withPort(b.Endpoint(), port), b.spec.NoLocal)
 	}
 	if set := b.Configured().set; err != nil && set != nil && set.feed.watcher != nil && !errors.Is(err, context.Canceled) {
 		set.feed.watcher.Refresh() // the address may have changed
@@ -36,7 +36,7 @@ func (b *Backend) connectByName(ctx context.Context, port uint32) (conn net.Conn
 		return nil, err
 	}
 	conn, _, err = dialStaggered(ctx, len(records), func(ctx context.Context, i int) (net.Conn, error) {
-		return b.registry.options.DialContext(ctx, "tcp", withPort(records[i].Address.String(), port))
+		return b.registry.dial(ctx, withPort(records[i].Address.String(), port), b.spec.NoLocal)
 	})
 	return conn, err
 }

@@ -128,6 +128,7 @@ type Registry struct {
 	answers atomic.Uint64 // see AnswersVersion
 	sweeper *sweeper
 	serving atomic.Bool
+	noLocal atomic.Bool  // see ForbidLocal
 	open    atomic.Int64 // connections from Open, including pending dials
 	several atomic.Bool  // there is more than one backend; written with mu held
 
@@ -156,7 +157,7 @@ type Registry struct {
 
 // identity is a Spec in comparable form.
 type identity struct {
-	tcp           bool
+	tcp, noLocal  bool
 	checkOnlyTLS  bool   // tls is the digest of Spec.CheckOnlyTLS
 	address       string // the address or Discovery.Key
 	tls, check    digest
@@ -168,11 +169,11 @@ type identity struct {
 func NewRegistry(o Options) *Registry {
 	o = o.withDefaults()
 	closing, beginClose := context.WithCancel(context.Background())
-	return &Registry{
+	r := &Registry{
 		closing: closing, beginClose: beginClose,
 		options: o,
 		dns: dns.Options{
-			Resolver: o.Resolver, Search: o.search, Slots: make(chan struct{}, dns.MaxLookups), Random: o.Random, Dial: o.DialContext,
+			Resolver: o.Resolver, Search: o.search, Slots: make(chan struct{}, dns.MaxLookups), Random: o.Random,
 		},
 		endpoints:   make(map[*Backend]struct{}),
 		feeds:       make(map[string]*feed),
@@ -181,6 +182,8 @@ func NewRegistry(o Options) *Registry {
 		services:    make(map[string]*service),
 		tlsSettings: make(map[digest]*tlsTemplate),
 	}
+	r.dns.Dial = r.dialShared
+	return r
 }
 
 // appendBackends appends all backends and endpoints to the slice.
@@ -206,6 +209,7 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) { return r.AcquireSuccessor
 func (r *Registry) AcquireSuccessor(s Spec, previous *Backend) (*Backend, error) {
 	s.Host = canonicalHost(s.Host)
 	id := identity{tls: digestOf(s.TLS), check: digestOf(s.Check), http2: s.HTTP2, proxyProtocol: s.ProxyProtocol, tcp: s.TCP}
+	id.noLocal = s.NoLocal
 	if s.CheckOnlyTLS != nil {
 		id.tls, id.checkOnlyTLS = digestOf(s.CheckOnlyTLS), true
 	}

@@ -47,6 +47,8 @@ type Spec struct {
 	// TCP marks a backend of a TCP route. Such a backend receives no client connections until it first passes
 	// its health check, and no ALPN protocols are offered to it.
 	TCP bool
+	// NoLocal fails connections to loopback, link-local and unspecified addresses with ErrLocalAddress.
+	NoLocal bool
 }
 
 // Discovery describes a backend whose endpoints are discovered. Exactly one of SRV and Key is set.

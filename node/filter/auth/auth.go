@@ -18,6 +18,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/pyserve/pyserve/config/credentials"
+	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -34,6 +35,11 @@ type Request struct {
 	Via string
 	// Trace supplies the parent span for an authentication service. It is nil if the request is not traced.
 	Trace *tracing.Request
+}
+
+// variables returns the values for templates.
+func (r *Request) variables() *rewrite.Variables {
+	return &rewrite.Variables{Request: r.Request, Client: r.Client, Path: r.Path}
 }
 
 // Identity describes an authenticated client.
@@ -56,7 +62,7 @@ type Field struct {
 
 // Refusal is the response to a rejected request.
 type Refusal struct {
-	// Status is 401, 403 or, if the policy could not decide, 502, 503 or 504.
+	// Status is 401, 403, a redirect to a login or, if the policy could not decide, 5xx.
 	Status int
 	// Message is for the client, and Err for the log. Err may be nil.
 	Message string
@@ -106,18 +112,21 @@ type Set struct {
 	// Tokens are cheap to issue, so they must not evict passwords, which are expensive to verify.
 	tokens, passwords *cache
 
-	hashes      *hashLimit
-	tokenParser *jwt.Parser
-	fetcher     *fetcher
-	service     *http.Transport
-	sessionKey  atomic.Pointer[sessionKey] // nil until SetSessionKey
+	hashes            *hashLimit
+	tokenParser       *jwt.Parser
+	fetcher           *fetcher
+	service           *http.Transport
+	unverifiedService *http.Transport            // for insecure_skip_verify
+	sessionKey        atomic.Pointer[sessionKey] // nil until SetSessionKey
 }
 
 // NewSet returns a Set. Close it after the last request.
 func NewSet(logger *slog.Logger) *Set {
+	unverified := newServiceTransport()
+	unverified.TLSClientConfig.InsecureSkipVerify = true
 	return &Set{
 		hashes: newHashLimit(), tokenParser: newTokenParser(), fetcher: newFetcher(logger), service: newServiceTransport(),
-		tokens: newCache(), passwords: newCache(),
+		tokens: newCache(), passwords: newCache(), unverifiedService: unverified,
 	}
 }
 
@@ -127,7 +136,7 @@ func (s *Set) SizeCaches(budget int64) { s.tokens.limit, s.passwords.limit = bud
 // Close stops background fetches. Afterwards, policies reject requests that would need a fetch.
 func (s *Set) Close() {
 	s.fetcher.close()
-	s.service.CloseIdleConnections()
+	s.CloseIdle()
 }
 
 // New returns the policy for settings. file looks up a file resource by name. Errors name the invalid config key.
@@ -138,7 +147,11 @@ func (s *Set) New(settings *resourcev1.Auth, file func(name string) ([]byte, err
 	case *resourcev1.Auth_Basic:
 		policy.method, err = s.newBasic(m.Basic, file)
 	case *resourcev1.Auth_Forward:
-		policy.method, err = newForwardAuth(m.Forward, s.service)
+		transport := s.service
+		if m.Forward.GetInsecureSkipVerify() {
+			transport = s.unverifiedService
+		}
+		policy.method, err = newForwardAuth(m.Forward, transport)
 	case *resourcev1.Auth_Jwt:
 		policy.method, err = s.newJWT(m.Jwt, file)
 	case *resourcev1.Auth_ApiKey:

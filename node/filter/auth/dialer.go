@@ -17,11 +17,13 @@ func (s *Set) UseDialer(dial func(ctx context.Context, network, address string) 
 		}
 	}
 	use(s.service, serviceConnectTimeout)
+	use(s.unverifiedService, serviceConnectTimeout)
 	use(s.fetcher.client.Transport.(*http.Transport), fetchTimeout)
 }
 
 // CloseIdle closes the idle connections to authentication services and issuers.
 func (s *Set) CloseIdle() {
 	s.service.CloseIdleConnections()
+	s.unverifiedService.CloseIdleConnections()
 	s.fetcher.client.CloseIdleConnections()
 }

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/pausable"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -49,8 +51,12 @@ func newServiceTransport() *http.Transport {
 // forwardAuth delegates each request to an authentication service, like Traefik's forwardAuth and nginx's auth_request.
 type forwardAuth struct {
 	url        *url.URL
-	sent       []string // request_headers; nil selects the default set
-	kept       []string // response_headers
+	sent       []string            // request_headers; nil selects the default set
+	kept       []string            // response_headers
+	set        []*resourcev1.Field // headers
+	edits      *rewrite.Edits      // compiled from set; nil if it is empty
+	login      rewrite.Template    // nil if unset
+	relay      bool
 	connection http.RoundTripper
 }
 
@@ -59,7 +65,18 @@ func newForwardAuth(m *resourcev1.ForwardAuth, connection http.RoundTripper) (*f
 	if err != nil || u.Host == "" {
 		return nil, errors.New("url: not an absolute URL")
 	}
-	return &forwardAuth{url: u, sent: m.GetRequestHeaders(), kept: m.GetResponseHeaders(), connection: connection}, nil
+
+	f := &forwardAuth{
+		url: u, sent: m.GetRequestHeaders(), kept: m.GetResponseHeaders(), set: m.GetHeaders(),
+		relay: m.Relay == nil || m.GetRelay(), connection: connection,
+	}
+	if m.GetLoginUrl() != "" {
+		if f.login, err = rewrite.Compile(nil, m.GetLoginUrl()); err != nil {
+			return nil, fmt.Errorf("login_url: %w", err)
+		}
+	}
+	f.edits, err = rewrite.NewHeaders("headers", f.set)
+	return f, err
 }
 
 func (f *forwardAuth) traits() traits {
@@ -67,10 +84,24 @@ func (f *forwardAuth) traits() traits {
 }
 
 func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
+	header := f.header(r)
+	if err := f.setHeaders(header, r); err != nil {
+		return Identity{}, &Refusal{Status: http.StatusRequestHeaderFieldsTooLarge, Message: filter.TooLongMessage, Err: err}
+	}
+
+	identity, refusal := f.call(r, header)
+	if refusal != nil && !f.relay && refusal.Status >= http.StatusInternalServerError {
+		refusal.Status = http.StatusInternalServerError
+	}
+	return identity, refusal
+}
+
+// call sends the request to the service, and interprets the response.
+func (f *forwardAuth) call(r *Request, header http.Header) (Identity, *Refusal) {
 	ctx, cancel := pausable.WithTimeout(context.Background(), serviceTimeout)
 	defer cancel()
 	request := &http.Request{
-		Method: http.MethodGet, URL: f.url, Host: f.url.Host, Header: f.header(r),
+		Method: http.MethodGet, URL: f.url, Host: f.url.Host, Header: header,
 		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
 	}
 	response, err := f.connection.RoundTrip(request.WithContext(ctx))
@@ -78,20 +109,35 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 		return Identity{}, serviceFailure(err)
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxServiceBody+1))
 	switch {
 	case err != nil:
 		return Identity{}, serviceFailure(err)
 	case response.StatusCode/100 == 2:
 		return f.identity(response.Header)
-	case len(body) > maxServiceBody:
-		return Identity{}, serviceFailure(fmt.Errorf("response exceeds %d bytes", maxServiceBody))
-	case response.StatusCode < 300 || response.StatusCode > 599:
-		return Identity{}, serviceFailure(fmt.Errorf("unexpected status %d", response.StatusCode))
 	}
-	return Identity{}, &Refusal{
-		Status: response.StatusCode, Message: loginRequired, Response: &Response{responseLines(response.Header), body},
-		Err: fmt.Errorf("authentication service responded with status %d", response.StatusCode),
+	return Identity{}, f.refusal(r, response, body)
+}
+
+// refusal converts the service's non-2xx response.
+func (f *forwardAuth) refusal(r *Request, response *http.Response, body []byte) *Refusal {
+	status := response.StatusCode
+	rejected := fmt.Errorf("authentication service responded with status %d", status)
+	switch {
+	case status == http.StatusUnauthorized && f.login != nil:
+		return f.redirectToLogin(r, response.Header)
+	case status == http.StatusUnauthorized && !f.relay:
+		return unauthorized(loginRequired, strings.Join(response.Header.Values("WWW-Authenticate"), ", "), rejected)
+	case status == http.StatusForbidden && !f.relay:
+		return &Refusal{Status: status, Message: "Access is denied.", Err: rejected}
+	case !f.relay || status < 300 || status > 599:
+		return serviceFailure(fmt.Errorf("unexpected status %d", status))
+	case len(body) > maxServiceBody:
+		return serviceFailure(fmt.Errorf("response exceeds %d bytes", maxServiceBody))
+	}
+	return &Refusal{
+		Status: status, Message: loginRequired, Response: &Response{responseLines(response.Header), body}, Err: rejected,
 	}
 }
 
@@ -158,15 +204,12 @@ func (f *forwardAuth) header(r *Request) http.Header {
 		name, value, _ := strings.Cut(strings.TrimRight(line, "\r\n"), ": ")
 		h.Set(name, value)
 	}
-	target, method := string(r.Path), string(r.MethodName())
-	if query, ok := r.Query(); ok {
-		target += "?" + string(query)
-	}
+	target, method := originalTarget(r), string(r.MethodName())
 	h.Set("X-Forwarded-Method", method)
 	h.Set("X-Forwarded-Uri", target)
 	h.Set("X-Original-Method", method)
 	h.Set("X-Original-Uri", target)
-	h.Set("X-Original-Url", string(r.Client.Scheme)+"://"+string(r.Client.Host)+target)
+	h.Set("X-Original-Url", originalURL(r))
 	if r.Trace != nil {
 		h.Set("Traceparent", string(r.Trace.AppendParent(nil)))
 		if !r.Trace.Continues() {
@@ -177,6 +220,36 @@ func (f *forwardAuth) header(r *Request) http.Header {
 		h["User-Agent"] = nil // suppresses net/http's default
 	}
 	return h
+}
+
+func originalTarget(r *Request) string {
+	if query, ok := r.Query(); ok {
+		return string(r.Path) + "?" + string(query)
+	}
+	return string(r.Path)
+}
+
+func originalURL(r *Request) string {
+	return string(r.Client.Scheme) + "://" + string(r.Client.Host) + originalTarget(r)
+}
+
+// setHeaders applies auth.forward.headers to h.
+func (f *forwardAuth) setHeaders(h http.Header, r *Request) error {
+	if f.edits == nil {
+		return nil
+	}
+	lines, err := f.edits.Apply(nil, 0, r.variables())
+	if err != nil {
+		return err
+	}
+
+	for _, field := range f.set {
+		h[http.CanonicalHeaderKey(field.GetName())] = nil // unlike Del, suppresses net/http's User-Agent
+	}
+	for name, value := range (&filter.Header{Buf: lines}).All {
+		h.Set(string(name), string(value))
+	}
+	return nil
 }
 
 // identity extracts the client's identity from the headers of the authentication service's 2xx response.

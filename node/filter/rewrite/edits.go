@@ -2,6 +2,7 @@ package rewrite
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
@@ -20,8 +21,9 @@ type Edits struct {
 }
 
 type editedField struct {
-	name  string
-	value Template
+	name      string
+	value     Template
+	omitEmpty bool // value copies a request header, which may be absent
 }
 
 // newEdits compiles header edits, or returns nil if there are none. The template for the Host header is returned
@@ -45,7 +47,8 @@ func newEdits(key string, m *resourcev1.FieldEdits, c *compiler) (edits *Edits, 
 			case i == 0, strings.EqualFold(f.GetName(), forwarded.PrefixField): // two prefixes would be read as one path
 				e.remove(f.GetName())
 			}
-			e.fields = append(e.fields, editedField{f.GetName(), value})
+			copies := slices.ContainsFunc(value, func(p templatePart) bool { return p.variable == model.VariableHeader })
+			e.fields = append(e.fields, editedField{f.GetName(), value, copies})
 		}
 	}
 	if e.replaced, err = newReplacements(key, m.GetReplace()); err != nil {
@@ -91,7 +94,7 @@ func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 		out = h.Buf
 	}
 	for i := range e.fields {
-		f := &e.fields[i]
+		f, line := &e.fields[i], len(out)
 		out = append(append(out, f.name...), ": "...)
 		at := len(out)
 		out = f.value.Append(out, v)
@@ -102,6 +105,10 @@ func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 		}
 		// An empty variable may have left leading or trailing whitespace.
 		out = out[:at+copy(out[at:], bytes.Trim(out[at:], " \t"))]
+		if f.omitEmpty && len(out) == at {
+			out = out[:line]
+			continue
+		}
 		if err := http1.CheckValue(out[at:]); err != nil {
 			return nil, err
 		}

@@ -43,6 +43,12 @@ func NewResponseEdits(r *resourcev1.Route) (*ResponseEdits, error) {
 	return (*ResponseEdits)(edits), err
 }
 
+// NewHeaders compiles edits that set headers, independently of a route. It returns nil if there are none.
+func NewHeaders(key string, set []*resourcev1.Field) (*Edits, error) {
+	edits, _, err := newEdits(key, &resourcev1.FieldEdits{Set: set}, &compiler{})
+	return edits, err
+}
+
 func keyError(key string, err error) error { return fmt.Errorf("%s: %w", key, err) }
 
 var questionMark = []byte("?")

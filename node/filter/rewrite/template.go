@@ -7,6 +7,7 @@ package rewrite
 
 import (
 	"regexp"
+	"strconv"
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/filter"
@@ -61,6 +62,7 @@ type Template []templatePart
 type templatePart struct {
 	literal    string
 	variable   model.Variable
+	header     string         // set only for VariableHeader
 	expression *regexp.Regexp // set only for VariableGroup
 	group      int
 	adjacent   bool // the group belongs to the section's regex, not the route's
@@ -80,7 +82,7 @@ func (t Template) Literal() (text string, ok bool) {
 }
 
 // Append appends the expanded template. No value can contain a line break: the path, groups and query were parsed as
-// parts of a request target, and the host is validated.
+// parts of a request target, and the host and the headers are validated.
 func (t Template) Append(out []byte, v *Variables) []byte {
 	for i := range t {
 		switch p := &t[i]; p.variable {
@@ -101,6 +103,10 @@ func (t Template) Append(out []byte, v *Variables) []byte {
 			out = append(out, v.Request.MethodName()...)
 		case model.VariableRequestID:
 			out = append(out, v.Client.RequestID...)
+		case model.VariablePort:
+			out = strconv.AppendUint(out, uint64(v.Client.Port(v.Request)), 10)
+		case model.VariableHeader:
+			out = appendHeader(out, v.Request, p.header)
 		case model.VariableGroup:
 			if p.adjacent {
 				out = append(out, v.adjacent(p.group)...)
@@ -108,6 +114,22 @@ func (t Template) Append(out []byte, v *Variables) []byte {
 				out = append(out, v.group(p.expression, p.group)...)
 			}
 		}
+	}
+	return out
+}
+
+// appendHeader appends the combined value of a request header (RFC 9110 section 5.3, RFC 9113 section 8.2.3).
+func appendHeader(out []byte, r *http1.Request, name string) []byte {
+	separator := ", "
+	if name == "cookie" {
+		separator = "; "
+	}
+	start := len(out)
+	for i := r.Lookup(name, 0); i >= 0; i = r.Lookup(name, i+1) {
+		if len(out) > start && len(r.Value(i)) > 0 {
+			out = append(out, separator...)
+		}
+		out = append(out, r.Value(i)...)
 	}
 	return out
 }
@@ -172,7 +194,7 @@ func parse(parser parser, text string, names []string) (out Template, groups map
 	}
 	out = make(Template, len(parsed))
 	for i, p := range parsed {
-		out[i] = templatePart{literal: p.Literal, variable: p.Variable}
+		out[i] = templatePart{literal: p.Literal, variable: p.Variable, header: p.Header}
 		if p.Variable == model.VariableGroup {
 			if groups == nil {
 				groups = make(map[int]string)

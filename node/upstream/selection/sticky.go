@@ -2,6 +2,7 @@ package selection
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/hkdf"
@@ -89,7 +90,7 @@ func newSticky(s *resourcev1.Sticky, pools ...*upstream.Pool) *sticky {
 	if s == nil {
 		return nil
 	}
-	made := &sticky{name: s.GetCookie(), attributes: "; Path=/", pools: pools}
+	made := &sticky{name: s.GetCookie(), attributes: "; Path=" + cmp.Or(s.GetPath(), "/"), pools: pools}
 	if ttl := s.GetTtl().AsDuration(); ttl > 0 {
 		made.attributes += "; Max-Age=" + strconv.FormatInt(int64((ttl+time.Second-1)/time.Second), 10)
 	}
@@ -221,16 +222,24 @@ func (s *Selection) home(c *Cookies) (home, bool) {
 	if sticky == nil {
 		return home{}, false
 	}
-	value := cookie(s.request, sticky.name)
-	var t token
-	if len(value) != tokenLength {
-		return home{}, false
+	// A client sends one cookie for each matching path, and some may belong to other routes.
+	r := s.request
+	for i := r.Find(http1.Cookie, 0); i >= 0; i = r.Find(http1.Cookie, i+1) {
+		for pair := range bytes.SplitSeq(r.Value(i), []byte(";")) {
+			var t token
+			value, _ := cookieIn(pair, sticky.name)
+			if len(value) != tokenLength {
+				continue
+			}
+			if _, err := base64.RawURLEncoding.Decode(t[:], value); err != nil {
+				continue
+			}
+			if own, ok := sticky.tokensOf(c.keys.Load()).find(t, &s.block); ok {
+				return own, own.pool.AcceptsReturning(own.backend) && !s.policy.split.healthyElsewhere(own.pool)
+			}
+		}
 	}
-	if _, err := base64.RawURLEncoding.Decode(t[:], value); err != nil {
-		return home{}, false
-	}
-	own, ok := sticky.tokensOf(c.keys.Load()).find(t, &s.block)
-	return own, ok && own.pool.AcceptsReturning(own.backend) && !s.policy.split.healthyElsewhere(own.pool)
+	return home{}, false
 }
 
 // AppendCookie appends Set-Cookie for the responding backend b, unless the client already has that cookie.

@@ -8,11 +8,15 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// readForwardedFor sets RealIP from X-Forwarded-For. Multiple lines form one list (RFC 9110 section 5.3),
-// which is read right to left, nearest proxy first.
+// readForwardedFor sets RealIP from AddressHeader or X-Forwarded-For. Multiple lines form one list
+// (RFC 9110 section 5.3), which is read right to left, nearest proxy first.
 func (c *Client) readForwardedFor(r *http1.Request, trusted []netip.Prefix) {
 	for i := r.Len() - 1; i >= 0; i-- {
-		if r.List()[i].ID != http1.XForwardedFor || r.List()[i].Hop {
+		listsClients := r.List()[i].ID == http1.XForwardedFor
+		if c.AddressHeader != "" {
+			listsClients = http1.EqualFold(r.Name(i), c.AddressHeader)
+		}
+		if !listsClients || r.List()[i].Hop {
 			continue
 		}
 		nearest, more := nearestUntrusted(r.Value(i), c.RealIP, trusted)

@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"net/netip"
 	"slices"
+	"strconv"
 
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
@@ -22,6 +23,12 @@ type Client struct {
 	Secure bool       // the connection uses TLS
 	// Subject is the subject of the verified client certificate, or nil.
 	Subject []byte
+	// SendsCertificate reports whether backends receive the client's certificate, verified or not.
+	SendsCertificate bool
+	// ListenerPort is the listener's configured port.
+	ListenerPort uint16
+	// AddressHeader, if set, is the only header from which a trusted proxy's client address is read.
+	AddressHeader string
 
 	// The following fields are set by [Client.Read]. The slices are valid for the lifetime of the request.
 	Trusted   bool       // Peer is a trusted proxy
@@ -30,8 +37,9 @@ type Client struct {
 	Host      []byte     // the requested authority, possibly empty
 	RequestID []byte     // ID from a trusted proxy or newly generated; aliases idBuffer
 
-	elements []element // parsed from a trusted Forwarded header
-	idBuffer [maxRequestID]byte
+	sentScheme bool      // Scheme comes from a trusted proxy
+	elements   []element // parsed from a trusted Forwarded header
+	idBuffer   [maxRequestID]byte
 }
 
 var schemeHTTP, schemeHTTPS = []byte("http"), []byte("https")
@@ -42,13 +50,16 @@ func (c *Client) Read(r *http1.Request, trusted []netip.Prefix) {
 	if c.Secure {
 		c.Scheme = schemeHTTPS
 	}
+	c.sentScheme = false
 	c.RealIP, c.Trusted, c.elements = c.Peer, contains(trusted, c.Peer), c.elements[:0]
 	if !c.Trusted {
 		c.RequestID = appendRequestID(c.idBuffer[:0])
 		return
 	}
 	c.readForwardedFor(r, trusted)
-	c.readForwarded(r, trusted)
+	if c.AddressHeader == "" {
+		c.readForwarded(r, trusted)
+	}
 	c.setScheme(firstElement(value(r, http1.XForwardedProto)))
 	if sent := firstElement(value(r, http1.XForwardedHost)); len(sent) > 0 {
 		c.Host = sent
@@ -65,9 +76,9 @@ func (c *Client) Read(r *http1.Request, trusted []netip.Prefix) {
 func (c *Client) setScheme(sent []byte) {
 	switch {
 	case http1.EqualFold(sent, "https"), http1.EqualFold(sent, "wss"):
-		c.Scheme = schemeHTTPS
+		c.Scheme, c.sentScheme = schemeHTTPS, true
 	case http1.EqualFold(sent, "http"), http1.EqualFold(sent, "ws"):
-		c.Scheme = schemeHTTP
+		c.Scheme, c.sentScheme = schemeHTTP, true
 	}
 }
 
@@ -85,6 +96,22 @@ func (c *Client) Hostname(r *http1.Request) []byte {
 		return host
 	}
 	return http1.WithoutPort(r.Authority())
+}
+
+// Port returns the port to which the client connected, at this proxy or at a trusted proxy in front of it.
+func (c *Client) Port(r *http1.Request) uint16 {
+	if sent := firstElement(value(r, http1.XForwardedPort)); c.Trusted && len(sent) > 0 {
+		if port, err := strconv.ParseUint(string(sent), 10, 16); err == nil && port > 0 {
+			return uint16(port)
+		}
+	}
+	switch {
+	case !c.sentScheme:
+		return c.ListenerPort
+	case c.HTTPS():
+		return 443
+	}
+	return 80
 }
 
 // Append appends the forwarding headers for a backend. stripped is the path prefix removed by the route.

@@ -32,6 +32,17 @@ func (h *Head) Reserve(name string, value, space []byte) []byte {
 	return space
 }
 
+// IsReserved reports whether header i has a name that was passed to Reserve, so that the client did not send it.
+func (h *Head) IsReserved(i int) bool {
+	name := h.Name(i)
+	for _, reserved := range h.reserved {
+		if len(name) == len(reserved) && looksLike(name, reserved) {
+			return true
+		}
+	}
+	return false
+}
+
 // looksLike compares names of equal length, ignoring case and treating underscores as hyphens, as CGI does.
 func looksLike(b []byte, name string) bool {
 	fold := func(c byte) byte {

@@ -562,7 +562,8 @@ type Listener struct {
 	// Set for the plain HTTP listener of server.http_port, named "http". It redirects requests for any route's
 	// or certificate's host to HTTPS.
 	HttpsRedirect bool `protobuf:"varint,11,opt,name=https_redirect,json=httpsRedirect,proto3" json:"https_redirect,omitempty"`
-	// The port in the redirect URL. Zero means the main listener's bound port.
+	// The port in the redirect URL. Zero means the main listener's bound port. The main listener sets it if a route
+	// redirects to HTTPS.
 	HttpsPort uint32 `protobuf:"varint,12,opt,name=https_port,json=httpsPort,proto3" json:"https_port,omitempty"`
 	// Serve TLS with ACME certificates, even without a certificate file.
 	Acme bool `protobuf:"varint,20,opt,name=acme,proto3" json:"acme,omitempty"`
@@ -592,9 +593,14 @@ type Listener struct {
 	// Main listener only: error pages for unrouted requests on all listeners.
 	ErrorPages []*ErrorPage `protobuf:"bytes,310,rep,name=error_pages,json=errorPages,proto3" json:"error_pages,omitempty"`
 	// The listener serves only TCP routes, and is named after one of them. It also sets additional.
-	Tcp           bool `protobuf:"varint,560,opt,name=tcp,proto3" json:"tcp,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Tcp bool `protobuf:"varint,560,opt,name=tcp,proto3" json:"tcp,omitempty"`
+	// Main listener only: the header, in lower case, from which trusted proxies' client addresses are read, or
+	// "off" to trust no header. Empty means X-Forwarded-For or Forwarded.
+	ClientIpHeader string `protobuf:"bytes,600,opt,name=client_ip_header,json=clientIpHeader,proto3" json:"client_ip_header,omitempty"`
+	// Main listener only: backends, mirrors and authentication services must not have local addresses.
+	NoLocalBackends bool `protobuf:"varint,601,opt,name=no_local_backends,json=noLocalBackends,proto3" json:"no_local_backends,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Listener) Reset() {
@@ -788,6 +794,20 @@ func (x *Listener) GetTcp() bool {
 	return false
 }
 
+func (x *Listener) GetClientIpHeader() string {
+	if x != nil {
+		return x.ClientIpHeader
+	}
+	return ""
+}
+
+func (x *Listener) GetNoLocalBackends() bool {
+	if x != nil {
+		return x.NoLocalBackends
+	}
+	return false
+}
+
 // LocalCa enables certificates for private names from a CA of the cluster.
 type LocalCa struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -940,9 +960,11 @@ type AdditionalListener struct {
 	// Also serve the routes that name no listener.
 	Default bool `protobuf:"varint,1,opt,name=default,proto3" json:"default,omitempty"`
 	// A load balancer has terminated TLS, so plain HTTP requests count as HTTPS.
-	TlsOffloaded  bool `protobuf:"varint,2,opt,name=tls_offloaded,json=tlsOffloaded,proto3" json:"tls_offloaded,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TlsOffloaded bool `protobuf:"varint,2,opt,name=tls_offloaded,json=tlsOffloaded,proto3" json:"tls_offloaded,omitempty"`
+	// Serve a request even if its host and the TLS server name select different certificate entries.
+	NoServerNameCheck bool `protobuf:"varint,3,opt,name=no_server_name_check,json=noServerNameCheck,proto3" json:"no_server_name_check,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *AdditionalListener) Reset() {
@@ -989,6 +1011,13 @@ func (x *AdditionalListener) GetTlsOffloaded() bool {
 	return false
 }
 
+func (x *AdditionalListener) GetNoServerNameCheck() bool {
+	if x != nil {
+		return x.NoServerNameCheck
+	}
+	return false
+}
+
 // ClientAuth configures client certificate authentication.
 type ClientAuth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -997,6 +1026,12 @@ type ClientAuth struct {
 	CaPem []byte `protobuf:"bytes,2,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
 	// The request header that carries the verified subject. A client's own value is always removed.
 	SubjectHeader string `protobuf:"bytes,3,opt,name=subject_header,json=subjectHeader,proto3" json:"subject_header,omitempty"`
+	// Optional headers like subject_header: for the verified issuer, the verification result, and the certificate.
+	IssuerHeader      string `protobuf:"bytes,4,opt,name=issuer_header,json=issuerHeader,proto3" json:"issuer_header,omitempty"`
+	VerifyHeader      string `protobuf:"bytes,5,opt,name=verify_header,json=verifyHeader,proto3" json:"verify_header,omitempty"`
+	CertificateHeader string `protobuf:"bytes,6,opt,name=certificate_header,json=certificateHeader,proto3" json:"certificate_header,omitempty"`
+	// The maximum number of intermediate CAs. If unset, there is no limit.
+	VerifyDepth   *uint32 `protobuf:"varint,7,opt,name=verify_depth,json=verifyDepth,proto3,oneof" json:"verify_depth,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1050,6 +1085,34 @@ func (x *ClientAuth) GetSubjectHeader() string {
 		return x.SubjectHeader
 	}
 	return ""
+}
+
+func (x *ClientAuth) GetIssuerHeader() string {
+	if x != nil {
+		return x.IssuerHeader
+	}
+	return ""
+}
+
+func (x *ClientAuth) GetVerifyHeader() string {
+	if x != nil {
+		return x.VerifyHeader
+	}
+	return ""
+}
+
+func (x *ClientAuth) GetCertificateHeader() string {
+	if x != nil {
+		return x.CertificateHeader
+	}
+	return ""
+}
+
+func (x *ClientAuth) GetVerifyDepth() uint32 {
+	if x != nil && x.VerifyDepth != nil {
+		return *x.VerifyDepth
+	}
+	return 0
 }
 
 // ClientAuthRule configures client certificate authentication for some hosts and listeners.
@@ -1356,7 +1419,7 @@ type Route struct {
 	Timeouts *Timeouts `protobuf:"bytes,8,opt,name=timeouts,proto3" json:"timeouts,omitempty"`
 	// Upper case, sorted. Empty matches every method.
 	Methods []string `protobuf:"bytes,9,rep,name=methods,proto3" json:"methods,omitempty"`
-	// Header conditions, sorted by name. All must match.
+	// Header conditions, sorted by name. All must match. The name ":path" stands for the normalized path.
 	Headers []*FieldMatch `protobuf:"bytes,10,rep,name=headers,proto3" json:"headers,omitempty"`
 	// Query parameter conditions, sorted by name. All must match.
 	Query []*FieldMatch `protobuf:"bytes,11,rep,name=query,proto3" json:"query,omitempty"`
@@ -1420,6 +1483,14 @@ type Route struct {
 	Rank int32 `protobuf:"zigzag32,80,opt,name=rank,proto3" json:"rank,omitempty"`
 	// Set if headers has a condition on host, to withhold the bundle from nodes that would not normalize the value.
 	HostCondition bool `protobuf:"varint,81,opt,name=host_condition,json=hostCondition,proto3" json:"host_condition,omitempty"`
+	// Set if headers has a condition on ":path", to withhold the bundle from nodes that would look for such a header.
+	PathCondition bool `protobuf:"varint,82,opt,name=path_condition,json=pathCondition,proto3" json:"path_condition,omitempty"`
+	// Set if a template may use {port} or {header:NAME}, to withhold the bundle from nodes that lack them.
+	RequestVariables bool `protobuf:"varint,83,opt,name=request_variables,json=requestVariables,proto3" json:"request_variables,omitempty"`
+	// Set if the users of auth have SHA-1 hashes, to withhold the bundle from nodes that reject them.
+	Sha1Passwords bool `protobuf:"varint,84,opt,name=sha1_passwords,json=sha1Passwords,proto3" json:"sha1_passwords,omitempty"`
+	// If unset, plain HTTP is served, and the listener's hsts applies.
+	Https *Https `protobuf:"bytes,64,opt,name=https,proto3" json:"https,omitempty"`
 	// Unset: no faults are injected.
 	Fault *Fault `protobuf:"bytes,63,opt,name=fault,proto3" json:"fault,omitempty"`
 	// Set for a route of server.tcp.
@@ -1745,6 +1816,34 @@ func (x *Route) GetHostCondition() bool {
 	return false
 }
 
+func (x *Route) GetPathCondition() bool {
+	if x != nil {
+		return x.PathCondition
+	}
+	return false
+}
+
+func (x *Route) GetRequestVariables() bool {
+	if x != nil {
+		return x.RequestVariables
+	}
+	return false
+}
+
+func (x *Route) GetSha1Passwords() bool {
+	if x != nil {
+		return x.Sha1Passwords
+	}
+	return false
+}
+
+func (x *Route) GetHttps() *Https {
+	if x != nil {
+		return x.Https
+	}
+	return nil
+}
+
 func (x *Route) GetFault() *Fault {
 	if x != nil {
 		return x.Fault
@@ -1757,6 +1856,78 @@ func (x *Route) GetTcp() *TcpRoute {
 		return x.Tcp
 	}
 	return nil
+}
+
+// Https moves a route's clients to HTTPS.
+type Https struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The status of the redirect for plain HTTP requests: 301, 302, 307 or 308. Zero disables it.
+	Redirect uint32 `protobuf:"varint,1,opt,name=redirect,proto3" json:"redirect,omitempty"`
+	// If set, it replaces the listener's hsts. Zero omits the header.
+	Hsts *durationpb.Duration `protobuf:"bytes,2,opt,name=hsts,proto3" json:"hsts,omitempty"`
+	// Directives of Strict-Transport-Security. They require a positive hsts.
+	IncludeSubdomains bool `protobuf:"varint,3,opt,name=include_subdomains,json=includeSubdomains,proto3" json:"include_subdomains,omitempty"`
+	Preload           bool `protobuf:"varint,4,opt,name=preload,proto3" json:"preload,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *Https) Reset() {
+	*x = Https{}
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Https) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Https) ProtoMessage() {}
+
+func (x *Https) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Https.ProtoReflect.Descriptor instead.
+func (*Https) Descriptor() ([]byte, []int) {
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Https) GetRedirect() uint32 {
+	if x != nil {
+		return x.Redirect
+	}
+	return 0
+}
+
+func (x *Https) GetHsts() *durationpb.Duration {
+	if x != nil {
+		return x.Hsts
+	}
+	return nil
+}
+
+func (x *Https) GetIncludeSubdomains() bool {
+	if x != nil {
+		return x.IncludeSubdomains
+	}
+	return false
+}
+
+func (x *Https) GetPreload() bool {
+	if x != nil {
+		return x.Preload
+	}
+	return false
 }
 
 // Fault delays or aborts a share of a route's requests. At least one of delay and abort is set.
@@ -1773,7 +1944,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1785,7 +1956,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[10]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1798,7 +1969,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{10}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Fault) GetDelay() *durationpb.Duration {
@@ -1838,7 +2009,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +2021,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[11]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +2034,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{11}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Mirror) GetHost() string {
@@ -1909,7 +2080,7 @@ type MirrorTarget struct {
 
 func (x *MirrorTarget) Reset() {
 	*x = MirrorTarget{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +2092,7 @@ func (x *MirrorTarget) String() string {
 func (*MirrorTarget) ProtoMessage() {}
 
 func (x *MirrorTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[12]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +2105,7 @@ func (x *MirrorTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorTarget.ProtoReflect.Descriptor instead.
 func (*MirrorTarget) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{12}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MirrorTarget) GetPool() string {
@@ -1969,7 +2140,7 @@ type Buffering struct {
 
 func (x *Buffering) Reset() {
 	*x = Buffering{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2152,7 @@ func (x *Buffering) String() string {
 func (*Buffering) ProtoMessage() {}
 
 func (x *Buffering) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[13]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2165,7 @@ func (x *Buffering) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Buffering.ProtoReflect.Descriptor instead.
 func (*Buffering) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{13}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Buffering) GetMaxBytes() uint64 {
@@ -2021,7 +2192,7 @@ type Auth struct {
 
 func (x *Auth) Reset() {
 	*x = Auth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2033,7 +2204,7 @@ func (x *Auth) String() string {
 func (*Auth) ProtoMessage() {}
 
 func (x *Auth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[14]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2046,7 +2217,7 @@ func (x *Auth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Auth.ProtoReflect.Descriptor instead.
 func (*Auth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{14}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Auth) GetMethod() isAuth_Method {
@@ -2147,7 +2318,7 @@ type BasicAuth struct {
 
 func (x *BasicAuth) Reset() {
 	*x = BasicAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2330,7 @@ func (x *BasicAuth) String() string {
 func (*BasicAuth) ProtoMessage() {}
 
 func (x *BasicAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[15]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2343,7 @@ func (x *BasicAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BasicAuth.ProtoReflect.Descriptor instead.
 func (*BasicAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{15}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BasicAuth) GetUsersFile() string {
@@ -2197,13 +2368,21 @@ type ForwardAuth struct {
 	ResponseHeaders []string `protobuf:"bytes,2,rep,name=response_headers,json=responseHeaders,proto3" json:"response_headers,omitempty"`
 	// The client headers to pass to the service. Empty means all.
 	RequestHeaders []string `protobuf:"bytes,3,rep,name=request_headers,json=requestHeaders,proto3" json:"request_headers,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// A template for the URL or path to which a 401 is redirected. Empty disables the redirect.
+	LoginUrl string `protobuf:"bytes,4,opt,name=login_url,json=loginUrl,proto3" json:"login_url,omitempty"`
+	// Whether the service's rejections are sent to the client. It is never set to true, the default.
+	Relay *bool `protobuf:"varint,5,opt,name=relay,proto3,oneof" json:"relay,omitempty"`
+	// Headers to set on the request to the service, sorted by name. The templates have no regex groups.
+	Headers []*Field `protobuf:"bytes,6,rep,name=headers,proto3" json:"headers,omitempty"`
+	// Do not verify the service's certificate.
+	InsecureSkipVerify bool `protobuf:"varint,7,opt,name=insecure_skip_verify,json=insecureSkipVerify,proto3" json:"insecure_skip_verify,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ForwardAuth) Reset() {
 	*x = ForwardAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2215,7 +2394,7 @@ func (x *ForwardAuth) String() string {
 func (*ForwardAuth) ProtoMessage() {}
 
 func (x *ForwardAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[16]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2228,7 +2407,7 @@ func (x *ForwardAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAuth.ProtoReflect.Descriptor instead.
 func (*ForwardAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{16}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ForwardAuth) GetUrl() string {
@@ -2250,6 +2429,34 @@ func (x *ForwardAuth) GetRequestHeaders() []string {
 		return x.RequestHeaders
 	}
 	return nil
+}
+
+func (x *ForwardAuth) GetLoginUrl() string {
+	if x != nil {
+		return x.LoginUrl
+	}
+	return ""
+}
+
+func (x *ForwardAuth) GetRelay() bool {
+	if x != nil && x.Relay != nil {
+		return *x.Relay
+	}
+	return false
+}
+
+func (x *ForwardAuth) GetHeaders() []*Field {
+	if x != nil {
+		return x.Headers
+	}
+	return nil
+}
+
+func (x *ForwardAuth) GetInsecureSkipVerify() bool {
+	if x != nil {
+		return x.InsecureSkipVerify
+	}
+	return false
 }
 
 // JwtAuth validates JSON Web Tokens (RFC 7519) in the Authorization header.
@@ -2277,7 +2484,7 @@ type JwtAuth struct {
 
 func (x *JwtAuth) Reset() {
 	*x = JwtAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2289,7 +2496,7 @@ func (x *JwtAuth) String() string {
 func (*JwtAuth) ProtoMessage() {}
 
 func (x *JwtAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[17]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2302,7 +2509,7 @@ func (x *JwtAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JwtAuth.ProtoReflect.Descriptor instead.
 func (*JwtAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{17}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *JwtAuth) GetIssuer() string {
@@ -2394,7 +2601,7 @@ type OidcAuth struct {
 
 func (x *OidcAuth) Reset() {
 	*x = OidcAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2613,7 @@ func (x *OidcAuth) String() string {
 func (*OidcAuth) ProtoMessage() {}
 
 func (x *OidcAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[18]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2626,7 @@ func (x *OidcAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OidcAuth.ProtoReflect.Descriptor instead.
 func (*OidcAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{18}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *OidcAuth) GetDiscoveryUrl() string {
@@ -2505,7 +2712,7 @@ type ClaimMatch struct {
 
 func (x *ClaimMatch) Reset() {
 	*x = ClaimMatch{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2724,7 @@ func (x *ClaimMatch) String() string {
 func (*ClaimMatch) ProtoMessage() {}
 
 func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[19]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2737,7 @@ func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimMatch.ProtoReflect.Descriptor instead.
 func (*ClaimMatch) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{19}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ClaimMatch) GetName() string {
@@ -2558,7 +2765,7 @@ type ClaimHeader struct {
 
 func (x *ClaimHeader) Reset() {
 	*x = ClaimHeader{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2777,7 @@ func (x *ClaimHeader) String() string {
 func (*ClaimHeader) ProtoMessage() {}
 
 func (x *ClaimHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[20]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2790,7 @@ func (x *ClaimHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimHeader.ProtoReflect.Descriptor instead.
 func (*ClaimHeader) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{20}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ClaimHeader) GetHeader() string {
@@ -2613,7 +2820,7 @@ type ApiKeyAuth struct {
 
 func (x *ApiKeyAuth) Reset() {
 	*x = ApiKeyAuth{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2832,7 @@ func (x *ApiKeyAuth) String() string {
 func (*ApiKeyAuth) ProtoMessage() {}
 
 func (x *ApiKeyAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[21]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2845,7 @@ func (x *ApiKeyAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAuth.ProtoReflect.Descriptor instead.
 func (*ApiKeyAuth) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{21}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ApiKeyAuth) GetHeader() string {
@@ -2677,7 +2884,7 @@ type AddressFilter struct {
 
 func (x *AddressFilter) Reset() {
 	*x = AddressFilter{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2896,7 @@ func (x *AddressFilter) String() string {
 func (*AddressFilter) ProtoMessage() {}
 
 func (x *AddressFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[22]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2909,7 @@ func (x *AddressFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFilter.ProtoReflect.Descriptor instead.
 func (*AddressFilter) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{22}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AddressFilter) GetAllow() []string {
@@ -2751,7 +2958,7 @@ type FieldMatch struct {
 
 func (x *FieldMatch) Reset() {
 	*x = FieldMatch{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2970,7 @@ func (x *FieldMatch) String() string {
 func (*FieldMatch) ProtoMessage() {}
 
 func (x *FieldMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[23]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +2983,7 @@ func (x *FieldMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldMatch.ProtoReflect.Descriptor instead.
 func (*FieldMatch) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{23}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FieldMatch) GetName() string {
@@ -2863,7 +3070,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2875,7 +3082,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[24]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2888,7 +3095,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RateLimit) GetRequests() uint32 {
@@ -2945,7 +3152,7 @@ type Field struct {
 
 func (x *Field) Reset() {
 	*x = Field{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2957,7 +3164,7 @@ func (x *Field) String() string {
 func (*Field) ProtoMessage() {}
 
 func (x *Field) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[25]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2970,7 +3177,7 @@ func (x *Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Field.ProtoReflect.Descriptor instead.
 func (*Field) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Field) GetName() string {
@@ -2989,18 +3196,20 @@ func (x *Field) GetValue() string {
 
 // FieldEdits modifies headers, in the order replace, remove, set, add.
 type FieldEdits struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Set           []*Field               `protobuf:"bytes,1,rep,name=set,proto3" json:"set,omitempty"`
-	Add           []*Field               `protobuf:"bytes,2,rep,name=add,proto3" json:"add,omitempty"`
-	Remove        []string               `protobuf:"bytes,3,rep,name=remove,proto3" json:"remove,omitempty"`
-	Replace       []*FieldReplacement    `protobuf:"bytes,10,rep,name=replace,proto3" json:"replace,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Set     []*Field               `protobuf:"bytes,1,rep,name=set,proto3" json:"set,omitempty"`
+	Add     []*Field               `protobuf:"bytes,2,rep,name=add,proto3" json:"add,omitempty"`
+	Remove  []string               `protobuf:"bytes,3,rep,name=remove,proto3" json:"remove,omitempty"`
+	Replace []*FieldReplacement    `protobuf:"bytes,10,rep,name=replace,proto3" json:"replace,omitempty"`
+	// Requests only: drop the client's headers whose names contain an underscore.
+	RemoveUnderscores bool `protobuf:"varint,11,opt,name=remove_underscores,json=removeUnderscores,proto3" json:"remove_underscores,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *FieldEdits) Reset() {
 	*x = FieldEdits{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3221,7 @@ func (x *FieldEdits) String() string {
 func (*FieldEdits) ProtoMessage() {}
 
 func (x *FieldEdits) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[26]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3234,7 @@ func (x *FieldEdits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldEdits.ProtoReflect.Descriptor instead.
 func (*FieldEdits) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FieldEdits) GetSet() []*Field {
@@ -3056,6 +3265,13 @@ func (x *FieldEdits) GetReplace() []*FieldReplacement {
 	return nil
 }
 
+func (x *FieldEdits) GetRemoveUnderscores() bool {
+	if x != nil {
+		return x.RemoveUnderscores
+	}
+	return false
+}
+
 // FieldReplacement replaces part of a header value.
 type FieldReplacement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3070,7 +3286,7 @@ type FieldReplacement struct {
 
 func (x *FieldReplacement) Reset() {
 	*x = FieldReplacement{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3082,7 +3298,7 @@ func (x *FieldReplacement) String() string {
 func (*FieldReplacement) ProtoMessage() {}
 
 func (x *FieldReplacement) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[27]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3095,7 +3311,7 @@ func (x *FieldReplacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldReplacement.ProtoReflect.Descriptor instead.
 func (*FieldReplacement) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FieldReplacement) GetName() string {
@@ -3137,7 +3353,7 @@ type Rewrite struct {
 
 func (x *Rewrite) Reset() {
 	*x = Rewrite{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3365,7 @@ func (x *Rewrite) String() string {
 func (*Rewrite) ProtoMessage() {}
 
 func (x *Rewrite) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[28]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3378,7 @@ func (x *Rewrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rewrite.ProtoReflect.Descriptor instead.
 func (*Rewrite) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Rewrite) GetRegex() string {
@@ -3206,7 +3422,7 @@ type QueryEdits struct {
 
 func (x *QueryEdits) Reset() {
 	*x = QueryEdits{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3434,7 @@ func (x *QueryEdits) String() string {
 func (*QueryEdits) ProtoMessage() {}
 
 func (x *QueryEdits) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[29]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3447,7 @@ func (x *QueryEdits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryEdits.ProtoReflect.Descriptor instead.
 func (*QueryEdits) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *QueryEdits) GetSet() []*Field {
@@ -3263,7 +3479,7 @@ type Redirect struct {
 
 func (x *Redirect) Reset() {
 	*x = Redirect{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3275,7 +3491,7 @@ func (x *Redirect) String() string {
 func (*Redirect) ProtoMessage() {}
 
 func (x *Redirect) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[30]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3288,7 +3504,7 @@ func (x *Redirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redirect.ProtoReflect.Descriptor instead.
 func (*Redirect) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Redirect) GetTo() string {
@@ -3324,7 +3540,7 @@ type Respond struct {
 
 func (x *Respond) Reset() {
 	*x = Respond{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3552,7 @@ func (x *Respond) String() string {
 func (*Respond) ProtoMessage() {}
 
 func (x *Respond) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[31]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3565,7 @@ func (x *Respond) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Respond.ProtoReflect.Descriptor instead.
 func (*Respond) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Respond) GetStatus() uint32 {
@@ -3394,7 +3610,7 @@ type Retries struct {
 
 func (x *Retries) Reset() {
 	*x = Retries{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3406,7 +3622,7 @@ func (x *Retries) String() string {
 func (*Retries) ProtoMessage() {}
 
 func (x *Retries) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[32]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3419,7 +3635,7 @@ func (x *Retries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retries.ProtoReflect.Descriptor instead.
 func (*Retries) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Retries) GetAttempts() uint32 {
@@ -3488,7 +3704,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +3716,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[33]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +3729,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Part) GetWeight() uint32 {
@@ -3580,14 +3796,16 @@ type Sticky struct {
 	// Zero means a session cookie.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// The default is Lax.
-	SameSite      SameSite `protobuf:"varint,3,opt,name=same_site,json=sameSite,proto3,enum=pyserve.resource.v1.SameSite" json:"same_site,omitempty"`
+	SameSite SameSite `protobuf:"varint,3,opt,name=same_site,json=sameSite,proto3,enum=pyserve.resource.v1.SameSite" json:"same_site,omitempty"`
+	// The cookie's Path attribute. Empty means "/".
+	Path          string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Sticky) Reset() {
 	*x = Sticky{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3817,7 @@ func (x *Sticky) String() string {
 func (*Sticky) ProtoMessage() {}
 
 func (x *Sticky) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[34]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3830,7 @@ func (x *Sticky) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sticky.ProtoReflect.Descriptor instead.
 func (*Sticky) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Sticky) GetCookie() string {
@@ -3634,6 +3852,13 @@ func (x *Sticky) GetSameSite() SameSite {
 		return x.SameSite
 	}
 	return SameSite_SAME_SITE_UNSPECIFIED
+}
+
+func (x *Sticky) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
 }
 
 // Timeouts holds a route's timeouts. Only non-default values are set, so spelling out a default does not
@@ -3658,7 +3883,7 @@ type Timeouts struct {
 
 func (x *Timeouts) Reset() {
 	*x = Timeouts{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3670,7 +3895,7 @@ func (x *Timeouts) String() string {
 func (*Timeouts) ProtoMessage() {}
 
 func (x *Timeouts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[35]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3683,7 +3908,7 @@ func (x *Timeouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timeouts.ProtoReflect.Descriptor instead.
 func (*Timeouts) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Timeouts) GetConnect() *durationpb.Duration {
@@ -3752,7 +3977,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3764,7 +3989,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3777,7 +4002,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Pool) GetBackends() []*Backend {
@@ -3860,7 +4085,7 @@ type LoadBalancing struct {
 
 func (x *LoadBalancing) Reset() {
 	*x = LoadBalancing{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +4097,7 @@ func (x *LoadBalancing) String() string {
 func (*LoadBalancing) ProtoMessage() {}
 
 func (x *LoadBalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +4110,7 @@ func (x *LoadBalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadBalancing.ProtoReflect.Descriptor instead.
 func (*LoadBalancing) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LoadBalancing) GetPolicy() BalancingPolicy {
@@ -3943,7 +4168,7 @@ type OutlierDetection struct {
 
 func (x *OutlierDetection) Reset() {
 	*x = OutlierDetection{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3955,7 +4180,7 @@ func (x *OutlierDetection) String() string {
 func (*OutlierDetection) ProtoMessage() {}
 
 func (x *OutlierDetection) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3968,7 +4193,7 @@ func (x *OutlierDetection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutlierDetection.ProtoReflect.Descriptor instead.
 func (*OutlierDetection) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *OutlierDetection) GetConsecutiveFailures() uint32 {
@@ -4046,7 +4271,7 @@ type CircuitBreaker struct {
 
 func (x *CircuitBreaker) Reset() {
 	*x = CircuitBreaker{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4058,7 +4283,7 @@ func (x *CircuitBreaker) String() string {
 func (*CircuitBreaker) ProtoMessage() {}
 
 func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4071,7 +4296,7 @@ func (x *CircuitBreaker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CircuitBreaker.ProtoReflect.Descriptor instead.
 func (*CircuitBreaker) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CircuitBreaker) GetMaxConnections() uint32 {
@@ -4141,7 +4366,7 @@ type Backend struct {
 
 func (x *Backend) Reset() {
 	*x = Backend{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4153,7 +4378,7 @@ func (x *Backend) String() string {
 func (*Backend) ProtoMessage() {}
 
 func (x *Backend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4166,7 +4391,7 @@ func (x *Backend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backend.ProtoReflect.Descriptor instead.
 func (*Backend) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Backend) GetHost() string {
@@ -4267,7 +4492,7 @@ type ConsulService struct {
 
 func (x *ConsulService) Reset() {
 	*x = ConsulService{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4279,7 +4504,7 @@ func (x *ConsulService) String() string {
 func (*ConsulService) ProtoMessage() {}
 
 func (x *ConsulService) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4292,7 +4517,7 @@ func (x *ConsulService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsulService.ProtoReflect.Descriptor instead.
 func (*ConsulService) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ConsulService) GetName() string {
@@ -4329,7 +4554,7 @@ type KubernetesService struct {
 
 func (x *KubernetesService) Reset() {
 	*x = KubernetesService{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4566,7 @@ func (x *KubernetesService) String() string {
 func (*KubernetesService) ProtoMessage() {}
 
 func (x *KubernetesService) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4579,7 @@ func (x *KubernetesService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesService.ProtoReflect.Descriptor instead.
 func (*KubernetesService) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *KubernetesService) GetNamespace() string {
@@ -4402,7 +4627,7 @@ type BackendTls struct {
 
 func (x *BackendTls) Reset() {
 	*x = BackendTls{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4414,7 +4639,7 @@ func (x *BackendTls) String() string {
 func (*BackendTls) ProtoMessage() {}
 
 func (x *BackendTls) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4427,7 +4652,7 @@ func (x *BackendTls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendTls.ProtoReflect.Descriptor instead.
 func (*BackendTls) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *BackendTls) GetCaPem() []byte {
@@ -4514,7 +4739,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4526,7 +4751,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4539,7 +4764,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HealthCheck) GetType() HealthCheckType {
@@ -4651,7 +4876,7 @@ type StatusRange struct {
 
 func (x *StatusRange) Reset() {
 	*x = StatusRange{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4663,7 +4888,7 @@ func (x *StatusRange) String() string {
 func (*StatusRange) ProtoMessage() {}
 
 func (x *StatusRange) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[45]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4676,7 +4901,7 @@ func (x *StatusRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRange.ProtoReflect.Descriptor instead.
 func (*StatusRange) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StatusRange) GetFirst() uint32 {
@@ -4710,7 +4935,7 @@ type DnsRecords struct {
 
 func (x *DnsRecords) Reset() {
 	*x = DnsRecords{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4722,7 +4947,7 @@ func (x *DnsRecords) String() string {
 func (*DnsRecords) ProtoMessage() {}
 
 func (x *DnsRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[46]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4735,7 +4960,7 @@ func (x *DnsRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsRecords.ProtoReflect.Descriptor instead.
 func (*DnsRecords) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DnsRecords) GetNames() []string {
@@ -4792,7 +5017,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4804,7 +5029,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[47]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4817,7 +5042,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Rollout) GetStrategy() string {
@@ -4868,7 +5093,7 @@ type DnsProvider struct {
 
 func (x *DnsProvider) Reset() {
 	*x = DnsProvider{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4880,7 +5105,7 @@ func (x *DnsProvider) String() string {
 func (*DnsProvider) ProtoMessage() {}
 
 func (x *DnsProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[48]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4893,7 +5118,7 @@ func (x *DnsProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsProvider.ProtoReflect.Descriptor instead.
 func (*DnsProvider) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DnsProvider) GetHook() bool {
@@ -4928,7 +5153,7 @@ type DnsCloudflare struct {
 
 func (x *DnsCloudflare) Reset() {
 	*x = DnsCloudflare{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4940,7 +5165,7 @@ func (x *DnsCloudflare) String() string {
 func (*DnsCloudflare) ProtoMessage() {}
 
 func (x *DnsCloudflare) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[49]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4953,7 +5178,7 @@ func (x *DnsCloudflare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsCloudflare.ProtoReflect.Descriptor instead.
 func (*DnsCloudflare) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DnsCloudflare) GetSecretSha256() []byte {
@@ -4981,7 +5206,7 @@ type DnsUpdate struct {
 
 func (x *DnsUpdate) Reset() {
 	*x = DnsUpdate{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[50]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4993,7 +5218,7 @@ func (x *DnsUpdate) String() string {
 func (*DnsUpdate) ProtoMessage() {}
 
 func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[50]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5006,7 +5231,7 @@ func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsUpdate.ProtoReflect.Descriptor instead.
 func (*DnsUpdate) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DnsUpdate) GetServer() string {
@@ -5048,7 +5273,7 @@ var File_pyserve_resource_v1_resource_proto protoreflect.FileDescriptor
 
 const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a\x1fpyserve/resource/v1/files.proto\x1a\x1fpyserve/resource/v1/marks.proto\x1a#pyserve/resource/v1/responses.proto\x1a\x1dpyserve/resource/v1/tcp.proto\"\x83\t\n" +
+	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a\x1fpyserve/resource/v1/files.proto\x1a\x1fpyserve/resource/v1/marks.proto\x1a#pyserve/resource/v1/responses.proto\x1a\x1dpyserve/resource/v1/tcp.proto\"\xef\t\n" +
 	"\bListener\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12'\n" +
@@ -5082,7 +5307,9 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x05cache\x18\xf4\x03 \x01(\v2 .pyserve.resource.v1.CacheLimitsR\x05cache\x12Z\n" +
 	"\verror_pages\x18\xb6\x02 \x03(\v2\x1e.pyserve.resource.v1.ErrorPageB\x18\xa2\xb5\x18\x14defaults.error_pagesR\n" +
 	"errorPages\x12\x11\n" +
-	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\"#\n" +
+	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\x12)\n" +
+	"\x10client_ip_header\x18\xd8\x04 \x01(\tR\x0eclientIpHeader\x12?\n" +
+	"\x11no_local_backends\x18\xd9\x04 \x01(\bB\x12\xa2\xb5\x18\x0elocal_backendsR\x0fnoLocalBackends\"#\n" +
 	"\aLocalCa\x12\x18\n" +
 	"\adomains\x18\x01 \x03(\tR\adomains\"\x82\x02\n" +
 	"\aTracing\x12\x1a\n" +
@@ -5092,15 +5319,21 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x06ca_pem\x18\x04 \x01(\fB\x0f\x90\xb5\x18\x02\xa2\xb5\x18\aca_fileR\x05caPem\x12\x18\n" +
 	"\apercent\x18\x05 \x01(\x01R\apercent\x12'\n" +
 	"\x0fcontinue_traces\x18\x06 \x01(\bR\x0econtinueTraces\x12\x18\n" +
-	"\aservice\x18\a \x01(\tR\aservice\"S\n" +
+	"\aservice\x18\a \x01(\tR\aservice\"\x9b\x01\n" +
 	"\x12AdditionalListener\x12\x18\n" +
 	"\adefault\x18\x01 \x01(\bR\adefault\x12#\n" +
-	"\rtls_offloaded\x18\x02 \x01(\bR\ftlsOffloaded\"\x94\x01\n" +
+	"\rtls_offloaded\x18\x02 \x01(\bR\ftlsOffloaded\x12F\n" +
+	"\x14no_server_name_check\x18\x03 \x01(\bB\x15\xa2\xb5\x18\x11check_server_nameR\x11noServerNameCheck\"\xc6\x02\n" +
 	"\n" +
 	"ClientAuth\x127\n" +
 	"\x04mode\x18\x01 \x01(\x0e2#.pyserve.resource.v1.ClientAuthModeR\x04mode\x12&\n" +
 	"\x06ca_pem\x18\x02 \x01(\fB\x0f\x90\xb5\x18\x02\xa2\xb5\x18\aca_fileR\x05caPem\x12%\n" +
-	"\x0esubject_header\x18\x03 \x01(\tR\rsubjectHeader\"\xe2\x01\n" +
+	"\x0esubject_header\x18\x03 \x01(\tR\rsubjectHeader\x12#\n" +
+	"\rissuer_header\x18\x04 \x01(\tR\fissuerHeader\x12#\n" +
+	"\rverify_header\x18\x05 \x01(\tR\fverifyHeader\x12-\n" +
+	"\x12certificate_header\x18\x06 \x01(\tR\x11certificateHeader\x12&\n" +
+	"\fverify_depth\x18\a \x01(\rH\x00R\vverifyDepth\x88\x01\x01B\x0f\n" +
+	"\r_verify_depth\"\xe2\x01\n" +
 	"\x0eClientAuthRule\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x12\x1c\n" +
 	"\tlisteners\x18\x02 \x03(\tR\tlisteners\x12B\n" +
@@ -5123,7 +5356,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x06scopes\x18\x04 \x03(\v2%.pyserve.resource.v1.CertificateScopeB$\xa2\xb5\x18 certificates: hosts or listenersR\x06scopes\"T\n" +
 	"\x10CertificateScope\x12\x1b\n" +
 	"\x05hosts\x18\x01 \x03(\tB\x05\xa2\xb5\x18\x01.R\x05hosts\x12#\n" +
-	"\tlisteners\x18\x02 \x03(\tB\x05\xa2\xb5\x18\x01.R\tlisteners\"\x98\x12\n" +
+	"\tlisteners\x18\x02 \x03(\tB\x05\xa2\xb5\x18\x01.R\tlisteners\"\xb0\x14\n" +
 	"\x05Route\x12\x18\n" +
 	"\x04path\x18\x01 \x01(\tB\x04\x88\xb5\x18\x02R\x04path\x12:\n" +
 	"\x05match\x18\x02 \x01(\x0e2\x1e.pyserve.resource.v1.PathMatchB\x04\x88\xb5\x18\x02R\x05match\x12\x1a\n" +
@@ -5169,10 +5402,20 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x10security_headers\x185 \x01(\bB\x04\x88\xb5\x18\x01R\x0fsecurityHeaders\x12 \n" +
 	"\bpriority\x186 \x01(\x11B\x04\x88\xb5\x18\x02R\bpriority\x12!\n" +
 	"\x04rank\x18P \x01(\x11B\r\x88\xb5\x18\x02\xa2\xb5\x18\x05orderR\x04rank\x12<\n" +
-	"\x0ehost_condition\x18Q \x01(\bB\x15\x88\xb5\x18\x01\xa2\xb5\x18\rheaders: HostR\rhostCondition\x126\n" +
+	"\x0ehost_condition\x18Q \x01(\bB\x15\x88\xb5\x18\x01\xa2\xb5\x18\rheaders: HostR\rhostCondition\x129\n" +
+	"\x0epath_condition\x18R \x01(\bB\x12\x88\xb5\x18\x01\xa2\xb5\x18\n" +
+	"path_regexR\rpathCondition\x12L\n" +
+	"\x11request_variables\x18S \x01(\bB\x1f\x88\xb5\x18\x01\xa2\xb5\x18\x17{port} or {header:NAME}R\x10requestVariables\x12U\n" +
+	"\x0esha1_passwords\x18T \x01(\bB.\x88\xb5\x18\x01\xa2\xb5\x18&auth.basic.users_file: {SHA} or {SSHA}R\rsha1Passwords\x126\n" +
+	"\x05https\x18@ \x01(\v2\x1a.pyserve.resource.v1.HttpsB\x04\x88\xb5\x18\x01R\x05https\x126\n" +
 	"\x05fault\x18? \x01(\v2\x1a.pyserve.resource.v1.FaultB\x04\x88\xb5\x18\x01R\x05fault\x12D\n" +
 	"\x03tcp\x18\xb0\x04 \x01(\v2\x1d.pyserve.resource.v1.TcpRouteB\x12\x88\xb5\x18\x03\xa2\xb5\x18\n" +
-	"server.tcpR\x03tcp\"z\n" +
+	"server.tcpR\x03tcp\"\xb3\x01\n" +
+	"\x05Https\x12 \n" +
+	"\bredirect\x18\x01 \x01(\rB\x04\x88\xb5\x18\x01R\bredirect\x123\n" +
+	"\x04hsts\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x04\x88\xb5\x18\x01R\x04hsts\x123\n" +
+	"\x12include_subdomains\x18\x03 \x01(\bB\x04\x88\xb5\x18\x01R\x11includeSubdomains\x12\x1e\n" +
+	"\apreload\x18\x04 \x01(\bB\x04\x88\xb5\x18\x01R\apreload\"z\n" +
 	"\x05Fault\x125\n" +
 	"\x05delay\x18\x01 \x01(\v2\x19.google.protobuf.DurationB\x04\x88\xb5\x18\x01R\x05delay\x12\x1a\n" +
 	"\x05abort\x18\x02 \x01(\rB\x04\x88\xb5\x18\x01R\x05abort\x12\x1e\n" +
@@ -5198,11 +5441,16 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\tBasicAuth\x12'\n" +
 	"\n" +
 	"users_file\x18\x01 \x01(\tB\b\x88\xb5\x18\x01\x90\xb5\x18\x01R\tusersFile\x12\x1a\n" +
-	"\x05realm\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\x05realm\"\x85\x01\n" +
+	"\x05realm\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\x05realm\"\xc7\x02\n" +
 	"\vForwardAuth\x12\x16\n" +
 	"\x03url\x18\x01 \x01(\tB\x04\x88\xb5\x18\x02R\x03url\x12/\n" +
 	"\x10response_headers\x18\x02 \x03(\tB\x04\x88\xb5\x18\x01R\x0fresponseHeaders\x12-\n" +
-	"\x0frequest_headers\x18\x03 \x03(\tB\x04\x88\xb5\x18\x01R\x0erequestHeaders\"\xa4\x03\n" +
+	"\x0frequest_headers\x18\x03 \x03(\tB\x04\x88\xb5\x18\x01R\x0erequestHeaders\x12!\n" +
+	"\tlogin_url\x18\x04 \x01(\tB\x04\x88\xb5\x18\x01R\bloginUrl\x12\x1f\n" +
+	"\x05relay\x18\x05 \x01(\bB\x04\x88\xb5\x18\x01H\x00R\x05relay\x88\x01\x01\x12:\n" +
+	"\aheaders\x18\x06 \x03(\v2\x1a.pyserve.resource.v1.FieldB\x04\x88\xb5\x18\x01R\aheaders\x126\n" +
+	"\x14insecure_skip_verify\x18\a \x01(\bB\x04\x88\xb5\x18\x01R\x12insecureSkipVerifyB\b\n" +
+	"\x06_relay\"\xa4\x03\n" +
 	"\aJwtAuth\x12\x1c\n" +
 	"\x06issuer\x18\x01 \x01(\tB\x04\x88\xb5\x18\x01R\x06issuer\x12 \n" +
 	"\baudience\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\baudience\x12\x1f\n" +
@@ -5260,14 +5508,15 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x05scope\x18\x06 \x01(\x0e2\x1e.pyserve.resource.v1.RateScopeB\x04\x88\xb5\x18\x01R\x05scope\"=\n" +
 	"\x05Field\x12\x18\n" +
 	"\x04name\x18\x01 \x01(\tB\x04\x88\xb5\x18\x01R\x04name\x12\x1a\n" +
-	"\x05value\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\x05value\"\xd9\x01\n" +
+	"\x05value\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\x05value\"\x8e\x02\n" +
 	"\n" +
 	"FieldEdits\x122\n" +
 	"\x03set\x18\x01 \x03(\v2\x1a.pyserve.resource.v1.FieldB\x04\x88\xb5\x18\x01R\x03set\x122\n" +
 	"\x03add\x18\x02 \x03(\v2\x1a.pyserve.resource.v1.FieldB\x04\x88\xb5\x18\x01R\x03add\x12\x1c\n" +
 	"\x06remove\x18\x03 \x03(\tB\x04\x88\xb5\x18\x01R\x06remove\x12E\n" +
 	"\areplace\x18\n" +
-	" \x03(\v2%.pyserve.resource.v1.FieldReplacementB\x04\x88\xb5\x18\x01R\areplace\"g\n" +
+	" \x03(\v2%.pyserve.resource.v1.FieldReplacementB\x04\x88\xb5\x18\x01R\areplace\x123\n" +
+	"\x12remove_underscores\x18\v \x01(\bB\x04\x88\xb5\x18\x01R\x11removeUnderscores\"g\n" +
 	"\x10FieldReplacement\x12!\n" +
 	"\x04name\x18\x01 \x01(\tB\r\x88\xb5\x18\x01\xa2\xb5\x18\x05regexR\x04name\x12\x1a\n" +
 	"\x05regex\x18\x02 \x01(\tB\x04\x88\xb5\x18\x01R\x05regex\x12\x14\n" +
@@ -5306,11 +5555,12 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x10response_headers\x18\x05 \x01(\v2\x1f.pyserve.resource.v1.FieldEditsB\b\x88\xb5\x18\x01\x90\xb5\x18\aR\x0fresponseHeaders\x12<\n" +
 	"\arewrite\x18\x06 \x01(\v2\x1c.pyserve.resource.v1.RewriteB\x04\x88\xb5\x18\x01R\arewrite\x12<\n" +
 	"\arespond\x18\a \x01(\v2\x1c.pyserve.resource.v1.RespondB\x04\x88\xb5\x18\x01R\arespond\x12L\n" +
-	"\x11respond_variables\x18\b \x01(\bB\x1f\x88\xb5\x18\x01\xa2\xb5\x18\x17respond.body: variablesR\x10respondVariables\"\x9b\x01\n" +
+	"\x11respond_variables\x18\b \x01(\bB\x1f\x88\xb5\x18\x01\xa2\xb5\x18\x17respond.body: variablesR\x10respondVariables\"\xb5\x01\n" +
 	"\x06Sticky\x12\x1c\n" +
 	"\x06cookie\x18\x01 \x01(\tB\x04\x88\xb5\x18\x01R\x06cookie\x121\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x04\x88\xb5\x18\x01R\x03ttl\x12@\n" +
-	"\tsame_site\x18\x03 \x01(\x0e2\x1d.pyserve.resource.v1.SameSiteB\x04\x88\xb5\x18\x01R\bsameSite\"\x87\x03\n" +
+	"\tsame_site\x18\x03 \x01(\x0e2\x1d.pyserve.resource.v1.SameSiteB\x04\x88\xb5\x18\x01R\bsameSite\x12\x18\n" +
+	"\x04path\x18\x04 \x01(\tB\x04\x88\xb5\x18\x01R\x04path\"\x87\x03\n" +
 	"\bTimeouts\x129\n" +
 	"\aconnect\x18\x01 \x01(\v2\x19.google.protobuf.DurationB\x04\x88\xb5\x18\x01R\aconnect\x12H\n" +
 	"\x0fresponse_header\x18\x02 \x01(\v2\x19.google.protobuf.DurationB\x04\x88\xb5\x18\x01R\x0eresponseHeader\x123\n" +
@@ -5503,7 +5753,7 @@ func file_pyserve_resource_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_resource_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(ClientAuthMode)(0),         // 0: pyserve.resource.v1.ClientAuthMode
 	(PathMatch)(0),              // 1: pyserve.resource.v1.PathMatch
@@ -5524,170 +5774,174 @@ var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(*Certificate)(nil),         // 16: pyserve.resource.v1.Certificate
 	(*CertificateScope)(nil),    // 17: pyserve.resource.v1.CertificateScope
 	(*Route)(nil),               // 18: pyserve.resource.v1.Route
-	(*Fault)(nil),               // 19: pyserve.resource.v1.Fault
-	(*Mirror)(nil),              // 20: pyserve.resource.v1.Mirror
-	(*MirrorTarget)(nil),        // 21: pyserve.resource.v1.MirrorTarget
-	(*Buffering)(nil),           // 22: pyserve.resource.v1.Buffering
-	(*Auth)(nil),                // 23: pyserve.resource.v1.Auth
-	(*BasicAuth)(nil),           // 24: pyserve.resource.v1.BasicAuth
-	(*ForwardAuth)(nil),         // 25: pyserve.resource.v1.ForwardAuth
-	(*JwtAuth)(nil),             // 26: pyserve.resource.v1.JwtAuth
-	(*OidcAuth)(nil),            // 27: pyserve.resource.v1.OidcAuth
-	(*ClaimMatch)(nil),          // 28: pyserve.resource.v1.ClaimMatch
-	(*ClaimHeader)(nil),         // 29: pyserve.resource.v1.ClaimHeader
-	(*ApiKeyAuth)(nil),          // 30: pyserve.resource.v1.ApiKeyAuth
-	(*AddressFilter)(nil),       // 31: pyserve.resource.v1.AddressFilter
-	(*FieldMatch)(nil),          // 32: pyserve.resource.v1.FieldMatch
-	(*RateLimit)(nil),           // 33: pyserve.resource.v1.RateLimit
-	(*Field)(nil),               // 34: pyserve.resource.v1.Field
-	(*FieldEdits)(nil),          // 35: pyserve.resource.v1.FieldEdits
-	(*FieldReplacement)(nil),    // 36: pyserve.resource.v1.FieldReplacement
-	(*Rewrite)(nil),             // 37: pyserve.resource.v1.Rewrite
-	(*QueryEdits)(nil),          // 38: pyserve.resource.v1.QueryEdits
-	(*Redirect)(nil),            // 39: pyserve.resource.v1.Redirect
-	(*Respond)(nil),             // 40: pyserve.resource.v1.Respond
-	(*Retries)(nil),             // 41: pyserve.resource.v1.Retries
-	(*Part)(nil),                // 42: pyserve.resource.v1.Part
-	(*Sticky)(nil),              // 43: pyserve.resource.v1.Sticky
-	(*Timeouts)(nil),            // 44: pyserve.resource.v1.Timeouts
-	(*Pool)(nil),                // 45: pyserve.resource.v1.Pool
-	(*LoadBalancing)(nil),       // 46: pyserve.resource.v1.LoadBalancing
-	(*OutlierDetection)(nil),    // 47: pyserve.resource.v1.OutlierDetection
-	(*CircuitBreaker)(nil),      // 48: pyserve.resource.v1.CircuitBreaker
-	(*Backend)(nil),             // 49: pyserve.resource.v1.Backend
-	(*ConsulService)(nil),       // 50: pyserve.resource.v1.ConsulService
-	(*KubernetesService)(nil),   // 51: pyserve.resource.v1.KubernetesService
-	(*BackendTls)(nil),          // 52: pyserve.resource.v1.BackendTls
-	(*HealthCheck)(nil),         // 53: pyserve.resource.v1.HealthCheck
-	(*StatusRange)(nil),         // 54: pyserve.resource.v1.StatusRange
-	(*DnsRecords)(nil),          // 55: pyserve.resource.v1.DnsRecords
-	(*Rollout)(nil),             // 56: pyserve.resource.v1.Rollout
-	(*DnsProvider)(nil),         // 57: pyserve.resource.v1.DnsProvider
-	(*DnsCloudflare)(nil),       // 58: pyserve.resource.v1.DnsCloudflare
-	(*DnsUpdate)(nil),           // 59: pyserve.resource.v1.DnsUpdate
-	(*durationpb.Duration)(nil), // 60: google.protobuf.Duration
-	(*CacheLimits)(nil),         // 61: pyserve.resource.v1.CacheLimits
-	(*ErrorPage)(nil),           // 62: pyserve.resource.v1.ErrorPage
-	(*Files)(nil),               // 63: pyserve.resource.v1.Files
-	(*Cors)(nil),                // 64: pyserve.resource.v1.Cors
-	(*Compression)(nil),         // 65: pyserve.resource.v1.Compression
-	(*Cache)(nil),               // 66: pyserve.resource.v1.Cache
-	(*ErrorPages)(nil),          // 67: pyserve.resource.v1.ErrorPages
-	(*TcpRoute)(nil),            // 68: pyserve.resource.v1.TcpRoute
-	(ProxyProtocol)(0),          // 69: pyserve.resource.v1.ProxyProtocol
+	(*Https)(nil),               // 19: pyserve.resource.v1.Https
+	(*Fault)(nil),               // 20: pyserve.resource.v1.Fault
+	(*Mirror)(nil),              // 21: pyserve.resource.v1.Mirror
+	(*MirrorTarget)(nil),        // 22: pyserve.resource.v1.MirrorTarget
+	(*Buffering)(nil),           // 23: pyserve.resource.v1.Buffering
+	(*Auth)(nil),                // 24: pyserve.resource.v1.Auth
+	(*BasicAuth)(nil),           // 25: pyserve.resource.v1.BasicAuth
+	(*ForwardAuth)(nil),         // 26: pyserve.resource.v1.ForwardAuth
+	(*JwtAuth)(nil),             // 27: pyserve.resource.v1.JwtAuth
+	(*OidcAuth)(nil),            // 28: pyserve.resource.v1.OidcAuth
+	(*ClaimMatch)(nil),          // 29: pyserve.resource.v1.ClaimMatch
+	(*ClaimHeader)(nil),         // 30: pyserve.resource.v1.ClaimHeader
+	(*ApiKeyAuth)(nil),          // 31: pyserve.resource.v1.ApiKeyAuth
+	(*AddressFilter)(nil),       // 32: pyserve.resource.v1.AddressFilter
+	(*FieldMatch)(nil),          // 33: pyserve.resource.v1.FieldMatch
+	(*RateLimit)(nil),           // 34: pyserve.resource.v1.RateLimit
+	(*Field)(nil),               // 35: pyserve.resource.v1.Field
+	(*FieldEdits)(nil),          // 36: pyserve.resource.v1.FieldEdits
+	(*FieldReplacement)(nil),    // 37: pyserve.resource.v1.FieldReplacement
+	(*Rewrite)(nil),             // 38: pyserve.resource.v1.Rewrite
+	(*QueryEdits)(nil),          // 39: pyserve.resource.v1.QueryEdits
+	(*Redirect)(nil),            // 40: pyserve.resource.v1.Redirect
+	(*Respond)(nil),             // 41: pyserve.resource.v1.Respond
+	(*Retries)(nil),             // 42: pyserve.resource.v1.Retries
+	(*Part)(nil),                // 43: pyserve.resource.v1.Part
+	(*Sticky)(nil),              // 44: pyserve.resource.v1.Sticky
+	(*Timeouts)(nil),            // 45: pyserve.resource.v1.Timeouts
+	(*Pool)(nil),                // 46: pyserve.resource.v1.Pool
+	(*LoadBalancing)(nil),       // 47: pyserve.resource.v1.LoadBalancing
+	(*OutlierDetection)(nil),    // 48: pyserve.resource.v1.OutlierDetection
+	(*CircuitBreaker)(nil),      // 49: pyserve.resource.v1.CircuitBreaker
+	(*Backend)(nil),             // 50: pyserve.resource.v1.Backend
+	(*ConsulService)(nil),       // 51: pyserve.resource.v1.ConsulService
+	(*KubernetesService)(nil),   // 52: pyserve.resource.v1.KubernetesService
+	(*BackendTls)(nil),          // 53: pyserve.resource.v1.BackendTls
+	(*HealthCheck)(nil),         // 54: pyserve.resource.v1.HealthCheck
+	(*StatusRange)(nil),         // 55: pyserve.resource.v1.StatusRange
+	(*DnsRecords)(nil),          // 56: pyserve.resource.v1.DnsRecords
+	(*Rollout)(nil),             // 57: pyserve.resource.v1.Rollout
+	(*DnsProvider)(nil),         // 58: pyserve.resource.v1.DnsProvider
+	(*DnsCloudflare)(nil),       // 59: pyserve.resource.v1.DnsCloudflare
+	(*DnsUpdate)(nil),           // 60: pyserve.resource.v1.DnsUpdate
+	(*durationpb.Duration)(nil), // 61: google.protobuf.Duration
+	(*CacheLimits)(nil),         // 62: pyserve.resource.v1.CacheLimits
+	(*ErrorPage)(nil),           // 63: pyserve.resource.v1.ErrorPage
+	(*Files)(nil),               // 64: pyserve.resource.v1.Files
+	(*Cors)(nil),                // 65: pyserve.resource.v1.Cors
+	(*Compression)(nil),         // 66: pyserve.resource.v1.Compression
+	(*Cache)(nil),               // 67: pyserve.resource.v1.Cache
+	(*ErrorPages)(nil),          // 68: pyserve.resource.v1.ErrorPages
+	(*TcpRoute)(nil),            // 69: pyserve.resource.v1.TcpRoute
+	(ProxyProtocol)(0),          // 70: pyserve.resource.v1.ProxyProtocol
 }
 var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	15,  // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
 	12,  // 1: pyserve.resource.v1.Listener.additional:type_name -> pyserve.resource.v1.AdditionalListener
-	60,  // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
+	61,  // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
 	13,  // 3: pyserve.resource.v1.Listener.client_auth:type_name -> pyserve.resource.v1.ClientAuth
 	14,  // 4: pyserve.resource.v1.Listener.client_auth_rules:type_name -> pyserve.resource.v1.ClientAuthRule
 	10,  // 5: pyserve.resource.v1.Listener.local_ca:type_name -> pyserve.resource.v1.LocalCa
 	11,  // 6: pyserve.resource.v1.Listener.tracing:type_name -> pyserve.resource.v1.Tracing
-	61,  // 7: pyserve.resource.v1.Listener.cache:type_name -> pyserve.resource.v1.CacheLimits
-	62,  // 8: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
-	34,  // 9: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
+	62,  // 7: pyserve.resource.v1.Listener.cache:type_name -> pyserve.resource.v1.CacheLimits
+	63,  // 8: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
+	35,  // 9: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
 	0,   // 10: pyserve.resource.v1.ClientAuth.mode:type_name -> pyserve.resource.v1.ClientAuthMode
 	13,  // 11: pyserve.resource.v1.ClientAuthRule.settings:type_name -> pyserve.resource.v1.ClientAuth
-	60,  // 12: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
-	60,  // 13: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
-	60,  // 14: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
-	60,  // 15: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
+	61,  // 12: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
+	61,  // 13: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
+	61,  // 14: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
+	61,  // 15: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
 	17,  // 16: pyserve.resource.v1.Certificate.scopes:type_name -> pyserve.resource.v1.CertificateScope
 	1,   // 17: pyserve.resource.v1.Route.match:type_name -> pyserve.resource.v1.PathMatch
-	44,  // 18: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
-	32,  // 19: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
-	32,  // 20: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
-	33,  // 21: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
-	35,  // 22: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
-	35,  // 23: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
-	39,  // 24: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
-	40,  // 25: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
-	63,  // 26: pyserve.resource.v1.Route.files:type_name -> pyserve.resource.v1.Files
-	41,  // 27: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
-	42,  // 28: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
-	43,  // 29: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
-	23,  // 30: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
-	31,  // 31: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
-	37,  // 32: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
-	20,  // 33: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
-	22,  // 34: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
-	64,  // 35: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
-	65,  // 36: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
-	66,  // 37: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
-	67,  // 38: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
-	19,  // 39: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
-	68,  // 40: pyserve.resource.v1.Route.tcp:type_name -> pyserve.resource.v1.TcpRoute
-	60,  // 41: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
-	21,  // 42: pyserve.resource.v1.Mirror.targets:type_name -> pyserve.resource.v1.MirrorTarget
-	24,  // 43: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
-	25,  // 44: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
-	26,  // 45: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
-	30,  // 46: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
-	27,  // 47: pyserve.resource.v1.Auth.oidc:type_name -> pyserve.resource.v1.OidcAuth
-	28,  // 48: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	29,  // 49: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	28,  // 50: pyserve.resource.v1.OidcAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	29,  // 51: pyserve.resource.v1.OidcAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	60,  // 52: pyserve.resource.v1.OidcAuth.session:type_name -> google.protobuf.Duration
-	60,  // 53: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
-	2,   // 54: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
-	3,   // 55: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
-	34,  // 56: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
-	34,  // 57: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
-	36,  // 58: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
-	38,  // 59: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
-	34,  // 60: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
-	60,  // 61: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
-	60,  // 62: pyserve.resource.v1.Retries.backoff:type_name -> google.protobuf.Duration
-	35,  // 63: pyserve.resource.v1.Part.request_headers:type_name -> pyserve.resource.v1.FieldEdits
-	35,  // 64: pyserve.resource.v1.Part.response_headers:type_name -> pyserve.resource.v1.FieldEdits
-	37,  // 65: pyserve.resource.v1.Part.rewrite:type_name -> pyserve.resource.v1.Rewrite
-	40,  // 66: pyserve.resource.v1.Part.respond:type_name -> pyserve.resource.v1.Respond
-	60,  // 67: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
-	4,   // 68: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
-	60,  // 69: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
-	60,  // 70: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
-	60,  // 71: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
-	60,  // 72: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
-	60,  // 73: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
-	60,  // 74: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
-	49,  // 75: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
-	53,  // 76: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
-	52,  // 77: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
-	46,  // 78: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
-	60,  // 79: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
-	47,  // 80: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
-	48,  // 81: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
-	5,   // 82: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
-	69,  // 83: pyserve.resource.v1.Pool.send_proxy_protocol:type_name -> pyserve.resource.v1.ProxyProtocol
-	6,   // 84: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
-	7,   // 85: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
-	60,  // 86: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
-	60,  // 87: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
-	60,  // 88: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
-	60,  // 89: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
-	3,   // 90: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
-	5,   // 91: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
-	50,  // 92: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
-	51,  // 93: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
-	8,   // 94: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
-	60,  // 95: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	60,  // 96: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	54,  // 97: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
-	34,  // 98: pyserve.resource.v1.HealthCheck.headers:type_name -> pyserve.resource.v1.Field
-	60,  // 99: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
-	59,  // 100: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	58,  // 101: pyserve.resource.v1.DnsRecords.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
-	60,  // 102: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
-	60,  // 103: pyserve.resource.v1.Rollout.watch:type_name -> google.protobuf.Duration
-	59,  // 104: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	58,  // 105: pyserve.resource.v1.DnsProvider.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
-	106, // [106:106] is the sub-list for method output_type
-	106, // [106:106] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	45,  // 18: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
+	33,  // 19: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
+	33,  // 20: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
+	34,  // 21: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
+	36,  // 22: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
+	36,  // 23: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
+	40,  // 24: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
+	41,  // 25: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
+	64,  // 26: pyserve.resource.v1.Route.files:type_name -> pyserve.resource.v1.Files
+	42,  // 27: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
+	43,  // 28: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
+	44,  // 29: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
+	24,  // 30: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
+	32,  // 31: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
+	38,  // 32: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
+	21,  // 33: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
+	23,  // 34: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
+	65,  // 35: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
+	66,  // 36: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
+	67,  // 37: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
+	68,  // 38: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
+	19,  // 39: pyserve.resource.v1.Route.https:type_name -> pyserve.resource.v1.Https
+	20,  // 40: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
+	69,  // 41: pyserve.resource.v1.Route.tcp:type_name -> pyserve.resource.v1.TcpRoute
+	61,  // 42: pyserve.resource.v1.Https.hsts:type_name -> google.protobuf.Duration
+	61,  // 43: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
+	22,  // 44: pyserve.resource.v1.Mirror.targets:type_name -> pyserve.resource.v1.MirrorTarget
+	25,  // 45: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
+	26,  // 46: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
+	27,  // 47: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
+	31,  // 48: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
+	28,  // 49: pyserve.resource.v1.Auth.oidc:type_name -> pyserve.resource.v1.OidcAuth
+	35,  // 50: pyserve.resource.v1.ForwardAuth.headers:type_name -> pyserve.resource.v1.Field
+	29,  // 51: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	30,  // 52: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	29,  // 53: pyserve.resource.v1.OidcAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	30,  // 54: pyserve.resource.v1.OidcAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	61,  // 55: pyserve.resource.v1.OidcAuth.session:type_name -> google.protobuf.Duration
+	61,  // 56: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
+	2,   // 57: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
+	3,   // 58: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
+	35,  // 59: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
+	35,  // 60: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
+	37,  // 61: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
+	39,  // 62: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
+	35,  // 63: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
+	61,  // 64: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
+	61,  // 65: pyserve.resource.v1.Retries.backoff:type_name -> google.protobuf.Duration
+	36,  // 66: pyserve.resource.v1.Part.request_headers:type_name -> pyserve.resource.v1.FieldEdits
+	36,  // 67: pyserve.resource.v1.Part.response_headers:type_name -> pyserve.resource.v1.FieldEdits
+	38,  // 68: pyserve.resource.v1.Part.rewrite:type_name -> pyserve.resource.v1.Rewrite
+	41,  // 69: pyserve.resource.v1.Part.respond:type_name -> pyserve.resource.v1.Respond
+	61,  // 70: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
+	4,   // 71: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
+	61,  // 72: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
+	61,  // 73: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
+	61,  // 74: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
+	61,  // 75: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
+	61,  // 76: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
+	61,  // 77: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
+	50,  // 78: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
+	54,  // 79: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
+	53,  // 80: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
+	47,  // 81: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
+	61,  // 82: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
+	48,  // 83: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
+	49,  // 84: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
+	5,   // 85: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
+	70,  // 86: pyserve.resource.v1.Pool.send_proxy_protocol:type_name -> pyserve.resource.v1.ProxyProtocol
+	6,   // 87: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
+	7,   // 88: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
+	61,  // 89: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
+	61,  // 90: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
+	61,  // 91: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
+	61,  // 92: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
+	3,   // 93: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
+	5,   // 94: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
+	51,  // 95: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
+	52,  // 96: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
+	8,   // 97: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
+	61,  // 98: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	61,  // 99: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	55,  // 100: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
+	35,  // 101: pyserve.resource.v1.HealthCheck.headers:type_name -> pyserve.resource.v1.Field
+	61,  // 102: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
+	60,  // 103: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	59,  // 104: pyserve.resource.v1.DnsRecords.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
+	61,  // 105: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
+	61,  // 106: pyserve.resource.v1.Rollout.watch:type_name -> google.protobuf.Duration
+	60,  // 107: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	59,  // 108: pyserve.resource.v1.DnsProvider.cloudflare:type_name -> pyserve.resource.v1.DnsCloudflare
+	109, // [109:109] is the sub-list for method output_type
+	109, // [109:109] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_resource_proto_init() }
@@ -5700,28 +5954,30 @@ func file_pyserve_resource_v1_resource_proto_init() {
 	file_pyserve_resource_v1_marks_proto_init()
 	file_pyserve_resource_v1_responses_proto_init()
 	file_pyserve_resource_v1_tcp_proto_init()
-	file_pyserve_resource_v1_resource_proto_msgTypes[14].OneofWrappers = []any{
+	file_pyserve_resource_v1_resource_proto_msgTypes[4].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[15].OneofWrappers = []any{
 		(*Auth_Basic)(nil),
 		(*Auth_Forward)(nil),
 		(*Auth_Jwt)(nil),
 		(*Auth_ApiKey)(nil),
 		(*Auth_Oidc)(nil),
 	}
-	file_pyserve_resource_v1_resource_proto_msgTypes[23].OneofWrappers = []any{
+	file_pyserve_resource_v1_resource_proto_msgTypes[17].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[24].OneofWrappers = []any{
 		(*FieldMatch_Exact)(nil),
 		(*FieldMatch_Regex)(nil),
 		(*FieldMatch_Present)(nil),
 	}
-	file_pyserve_resource_v1_resource_proto_msgTypes[37].OneofWrappers = []any{}
-	file_pyserve_resource_v1_resource_proto_msgTypes[43].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[38].OneofWrappers = []any{}
 	file_pyserve_resource_v1_resource_proto_msgTypes[44].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_resource_v1_resource_proto_rawDesc), len(file_pyserve_resource_v1_resource_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   51,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
