@@ -66,7 +66,7 @@ func kindOf(object any) string { return reflect.TypeOf(object).Elem().Name() }
 // servedKinds returns the kinds to watch, and those whose CRDs are missing or too old.
 func (c *Controller) servedKinds(ctx context.Context) (served, missing []kind, err error) {
 	for _, k := range kinds {
-		if k.version.Group == networkingv1.GroupName && !c.options.Ingress {
+		if k.version.Group == networkingv1.GroupName && c.options.Ingress == nil {
 			continue
 		}
 		ok := true

@@ -19,6 +19,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/leaderelection/resourcelock"
 
+	"github.com/pyserve/pyserve/control/gateway/ingress"
 	"github.com/pyserve/pyserve/control/gateway/provision"
 )
 
@@ -33,8 +34,8 @@ type Options struct {
 	Advertise  string // IP:PORT at which other replicas reach this one
 	Control    string // HOST:PORT at which nodes reach any replica
 	Defaults   *provision.Parameters
-	Ingress    bool   // serve Ingress objects
-	Dir        string // for temporary files
+	Ingress    *ingress.Config // nil to serve no Ingress objects
+	Dir        string          // for temporary files
 	Version    string
 	Metrics    prometheus.Registerer
 	Logger     *slog.Logger

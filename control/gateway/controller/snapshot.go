@@ -21,8 +21,10 @@ import (
 type snapshot struct {
 	result    *translate.Result
 	ingresses []ingress.Report
-	targets   map[types.UID]target
-	obsolete  []client.Object // provisioned for a class that the Gateway no longer has
+	// settingsCopy is the ConfigMap ingress.CopyName if it must be written, or nil.
+	settingsCopy *corev1.ConfigMap
+	targets      map[types.UID]target
+	obsolete     []client.Object // provisioned for a class that the Gateway no longer has
 	// references has the ConfigMaps with parameters. An empty name stands for all objects of the kind in the namespace.
 	references map[reference]bool
 }
@@ -73,11 +75,12 @@ func (t *translator) translate() *snapshot {
 		s.references[reference{"ConfigMap", namespace, name}] = true
 		return get[*corev1.ConfigMap](c, namespace, name)
 	})
-	s.ingresses = t.ingresses.Convert(objects, list[*networkingv1.IngressClass](c), list[*networkingv1.Ingress](c))
-	for _, r := range s.ingresses {
-		s.references[reference{"Service", r.Ingress.Namespace, ""}] = true
-		s.references[reference{"Secret", r.Ingress.Namespace, ""}] = true
-	}
+	s.ingresses = t.ingresses.Convert(objects, list[*networkingv1.IngressClass](c), list[*networkingv1.Ingress](c),
+		func(kind, namespace, name string) metav1.Object {
+			s.references[reference{kind, namespace, name}] = true
+			return c.lookup(kind, namespace, name)
+		})
+	s.settingsCopy = t.ingresses.CopyUpdate()
 	s.result = t.gateways.Translate(objects)
 	for _, g := range s.result.Gateways {
 		target := target{Gateway: g}

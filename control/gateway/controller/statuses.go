@@ -34,7 +34,8 @@ const (
 	eventInterval = 30 * time.Minute
 )
 
-// write is a status update, the creation of an Event or the deletion of an obsolete object.
+// write is a status update, the creation of an Event, an update of the copy of ingress-nginx's settings, or the
+// deletion of an obsolete object.
 type write struct {
 	object client.Object
 	delete bool
@@ -104,8 +105,10 @@ func (t *term) send(ctx context.Context, w write) (finished bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	object := w.object.DeepCopyObject().(client.Object) // the response is decoded into it
-	if event, ok := object.(*corev1.Event); ok {
-		err = t.client.Create(ctx, event)
+	if object.GetResourceVersion() == "" {              // an Event, or the first copy of the settings
+		err = t.client.Create(ctx, object)
+	} else if _, ok := object.(*corev1.ConfigMap); ok {
+		err = t.client.Update(ctx, object)
 	} else if w.delete {
 		t.options.Logger.Info("deleting an object of a Gateway's previous class", "kind", kindOf(object),
 			"namespace", object.GetNamespace(), "name", object.GetName())
@@ -167,6 +170,9 @@ func (s *snapshot) writes(c caches, progressOf func(target) progress) (writes []
 		for _, warning := range r.Warnings(s.result) {
 			writes = append(writes, write{object: newEvent(current, warning, metav1.NewTime(now))})
 		}
+	}
+	if s.settingsCopy != nil {
+		writes = append(writes, write{object: s.settingsCopy})
 	}
 	for _, object := range s.obsolete {
 		writes = append(writes, write{object: object, delete: true})

@@ -159,6 +159,9 @@ func (t *term) recordChange(r reference) {
 // form the next batch.
 func (t *term) translateChanges(ctx context.Context) {
 	translator := &translator{caches: t.caches, defaults: t.options.Defaults}
+	if t.options.Ingress != nil {
+		translator.ingresses.Config = *t.options.Ingress
+	}
 	for {
 		started := time.Now()
 		s := translator.translate()

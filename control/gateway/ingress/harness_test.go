@@ -144,8 +144,27 @@ func rule(host string, paths ...string) string {
 
 func rules(rules ...string) string { return "rules: [" + strings.Join(rules, ", ") + "]" }
 
+func (c *cluster) lookup(kind, namespace, name string) metav1.Object {
+	switch kind {
+	case "Service":
+		return find(c.objects.Services, namespace, name)
+	case "Secret":
+		return find(c.objects.Secrets, namespace, name)
+	}
+	return find(c.objects.ConfigMaps, namespace, name)
+}
+
+func find[T metav1.Object](objects []T, namespace, name string) metav1.Object {
+	for _, o := range objects {
+		if o.GetNamespace() == namespace && o.GetName() == name {
+			return o
+		}
+	}
+	return nil
+}
+
 func (c *cluster) translate() {
-	c.reports = c.converter.Convert(&c.objects, c.classes, c.ingresses)
+	c.reports = c.converter.Convert(&c.objects, c.classes, c.ingresses, c.lookup)
 	c.result = c.translator.Translate(&c.objects)
 }
 

@@ -1,186 +1,299 @@
 // Package ingress converts Ingress objects to the routes and certificates of package translate. It performs no I/O.
 //
 // An IngressClass with the controller [translate.ControllerName] names, in its parameters, the Gateway that serves its
-// Ingresses.
+// Ingresses. Each Ingress is converted on its own, and the conversions of each host then form a server.
 package ingress
 
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
+	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
-	"k8s.io/apimachinery/pkg/api/equality"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/utils/ptr"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 
+	"github.com/pyserve/pyserve/control/gateway/nginx"
 	"github.com/pyserve/pyserve/control/gateway/translate"
 )
-
-// Reasons of warnings.
-const (
-	ReasonUnsupportedAnnotations = "UnsupportedAnnotations"
-	ReasonConflict               = "Conflict"
-	ReasonInvalid                = "Invalid"
-	ReasonNoGateway              = "NoGateway"
-)
-
-// classAnnotation preceded spec.ingressClassName.
-const classAnnotation = "kubernetes.io/ingress.class"
-
-// Warning is the content of an Event about an Ingress.
-type Warning struct{ Reason, Message string }
-
-// Report is the outcome for one Ingress of PyServe's classes.
-type Report struct {
-	Ingress *networkingv1.Ingress
-	// Gateway serves the Ingress. It is empty if the class names no Gateway.
-	Gateway  types.NamespacedName
-	warnings []Warning
-}
 
 // A Converter converts snapshots, and caches work between them by pointer, as a [translate.Translator] does. The zero
 // value is ready to use. It is not safe for concurrent use.
 type Converter struct {
-	cache map[*networkingv1.Ingress]*conversion
+	Config Config // must not change after the first call
+
+	conversions map[conversionID]*conversion
+	servers     map[serverKey]*server
+	bases       map[types.NamespacedName]*networkingv1.Ingress
+	global      globalSettings
+	// certificate is the default certificate: source if that is valid, and otherwise fallback.
+	certificate, source, fallback *corev1.Secret
 }
 
-// Convert sets the IngressRoutes and IngressCertificates of objects, whose Gateways, Services and Secrets it reads.
-// It returns the reports from the oldest Ingress to the newest.
+type conversionID struct {
+	ingress *networkingv1.Ingress
+	refusal string
+}
+
+// baseUID marks the stand-in Ingress that owns the routes for unknown hosts.
+const baseUID = "base"
+
+// pass holds the state of one Convert call.
+type pass struct {
+	*Converter
+	objects  *translate.Objects
+	lookup   nginx.Lookup
+	gateways map[types.NamespacedName]*gatewayv1.Gateway
+	reports  []Report
+	previous map[conversionID]*conversion
+	inputs   map[serverKey]*serverInput
+	keys     []serverKey // of inputs, in order of their creation
+}
+
+// Convert sets the Ingress fields of objects, whose Gateways it reads, and completes its Proxies. It returns the
+// reports from the oldest Ingress to the newest.
 func (c *Converter) Convert(objects *translate.Objects, classes []*networkingv1.IngressClass,
-	ingresses []*networkingv1.Ingress) []Report {
-	reports := selectIngresses(classes, ingresses)
-	previous := c.cache
-	c.cache = make(map[*networkingv1.Ingress]*conversion, len(reports))
-	objects.IngressRoutes, objects.IngressCertificates = nil, nil
-	if len(reports) == 0 {
-		return nil
+	ingresses []*networkingv1.Ingress, lookup nginx.Lookup) []Report {
+	p := &pass{
+		Converter: c, objects: objects, lookup: lookup, gateways: byName(objects.Gateways),
+		reports: c.Config.selectIngresses(classes, ingresses), previous: c.conversions,
+		inputs: make(map[serverKey]*serverInput, len(c.servers)),
 	}
-	services, secrets, gateways := byName(objects.Services), byName(objects.Secrets), byName(objects.Gateways)
-	owners := make(map[claim]owner)
-	for i := range reports {
-		r := &reports[i]
+	c.conversions = make(map[conversionID]*conversion, len(p.reports))
+	objects.IngressRoutes, objects.IngressCertificates, objects.IngressGateways = nil, nil, nil
+	c.global.update(&c.Config, p.reports, lookup)
+
+	p.convertAll()
+	if c.Config.Compatibility == Nginx {
+		p.addGateways(classes)
+	} else {
+		p.claimCertificates()
+	}
+	p.addAliases()
+	p.buildServers()
+	p.collect()
+	return p.reports
+}
+
+func (p *pass) convert(in *networkingv1.Ingress, gateway types.NamespacedName, refusal string) *conversion {
+	id, key := conversionID{in, refusal}, conversionKey{gateway, p.global.settings, refusal}
+	converted := p.previous[id]
+	if converted == nil || !converted.isCurrent(key, p.lookup) {
+		converted = convert(in, key, &p.Config, p.lookup)
+	}
+	p.conversions[id] = converted
+	return converted
+}
+
+// convertAll converts each Ingress, and adds it to the inputs of its hosts.
+func (p *pass) convertAll() {
+	budgets := map[types.NamespacedName]*clientAuthBudget{}
+	for i := range p.reports {
+		r := &p.reports[i]
 		if r.Gateway.Name == "" {
 			continue
 		}
-		converted := previous[r.Ingress]
-		if converted == nil || !converted.isCurrent(r.Gateway, services) {
-			converted = convert(r.Ingress, r.Gateway, services)
+		c := p.convert(r.Ingress, r.Gateway, p.global.refusal(r))
+		if auth := c.annotations.ClientAuth; auth != nil && !c.refused {
+			budgets[r.Gateway] = cmp.Or(budgets[r.Gateway], &clientAuthBudget{keys: map[string]bool{}})
+			if refusal := budgets[r.Gateway].add(p.gateways[r.Gateway], auth); refusal != "" {
+				c = p.convert(r.Ingress, r.Gateway, refusal)
+			}
 		}
-		c.cache[r.Ingress] = converted
-		r.warnings = slices.Clone(converted.warnings)
-		r.claimPaths(converted.paths, owners)
-		objects.IngressRoutes = append(objects.IngressRoutes, converted.routes...)
-		for _, certificate := range converted.certificates {
-			secret := secrets[types.NamespacedName{Namespace: r.Ingress.Namespace, Name: certificate.Secret}]
-			if certificate.Hosts == nil && hasDefaultCertificate(gateways[r.Gateway]) {
-				r.warnf(ReasonConflict, "the Secret %s is not used for unnamed hosts: the Gateway has a default certificate",
-					certificate.Secret)
-			} else if r.claimHosts(&certificate, secret, owners) {
-				objects.IngressCertificates = append(objects.IngressCertificates, certificate)
+		r.converted, r.warnings = c, slices.Clip(c.warnings)
+		p.global.warn(r)
+
+		for _, host := range c.hosts {
+			p.join(c, host)
+		}
+		if c.catchAll != nil && !slices.Contains(c.hosts, "") {
+			p.join(c, "")
+		}
+	}
+}
+
+func (p *pass) join(c *conversion, host string) {
+	key := serverKey{c.gateway, host}
+	if p.inputs[key] == nil {
+		p.inputs[key] = &serverInput{serverKey: key, source: host}
+		p.keys = append(p.keys, key)
+	}
+	p.inputs[key].members = append(p.inputs[key].members, c)
+}
+
+// addGateways gives each Gateway that serves Ingresses the defaults of ingress-nginx.
+func (p *pass) addGateways(classes []*networkingv1.IngressClass) {
+	own, _ := ownClasses(classes)
+	settings := p.global.settings
+	p.objects.IngressGateways = map[types.NamespacedName]*translate.IngressGateway{}
+	if p.bases == nil {
+		p.bases = map[types.NamespacedName]*networkingv1.Ingress{}
+	}
+
+	for _, name := range append(slices.Collect(maps.Values(own)), p.Config.Gateway) {
+		if name.Name == "" || p.objects.IngressGateways[name] != nil {
+			continue
+		}
+		g := &translate.IngressGateway{Certificate: p.defaultCertificate()}
+		p.objects.IngressGateways[name] = g
+		if proxies := p.objects.Proxies[name]; len(proxies.Trusted) == 0 && len(settings.Proxies.Trusted) > 0 {
+			proxies.Trusted, proxies.Protocol = settings.Proxies.Trusted, settings.Proxies.Protocol
+			p.objects.Proxies[name], g.ClientIPHeader = proxies, settings.ClientIPHeader
+		}
+
+		if p.bases[name] == nil {
+			p.bases[name] = &networkingv1.Ingress{ObjectMeta: metav1.ObjectMeta{
+				Namespace: name.Namespace, Name: "_default", UID: baseUID,
+			}}
+		}
+		p.join(p.convert(p.bases[name], name, ""), "")
+	}
+}
+
+func (p *pass) defaultCertificate() *corev1.Secret {
+	var source *corev1.Secret
+	if namespace, name, ok := strings.Cut(p.Config.DefaultSSLCertificate, "/"); ok {
+		source, _ = p.lookup("Secret", namespace, name).(*corev1.Secret)
+	}
+	if p.certificate != nil && source == p.source {
+		return p.certificate
+	}
+
+	p.source, p.certificate = source, source
+	if source == nil || !isKeyPair(source) {
+		if p.fallback == nil {
+			p.fallback = newFallbackCertificate()
+		}
+		p.certificate = p.fallback
+	}
+	return p.certificate
+}
+
+// addAliases adds the aliases of each host, unless they are hosts themselves.
+func (p *pass) addAliases() {
+	for _, key := range p.keys {
+		in := p.inputs[key]
+		i := slices.IndexFunc(in.members, func(c *conversion) bool {
+			return c.annotations.Aliases != nil && c.annotations.Canary == nil && slices.Contains(c.hosts, key.host)
+		})
+		if i < 0 || key.host == "" {
+			continue
+		}
+		for _, alias := range in.members[i].annotations.Aliases {
+			if at := (serverKey{key.gateway, alias}); p.inputs[at] == nil {
+				p.inputs[at] = &serverInput{serverKey: at, source: key.host, members: in.members}
+				p.keys = append(p.keys, at)
 			}
 		}
 	}
-	// An Ingress without rules exists only to provide the default backend, so it precedes older Ingresses with rules.
-	for _, hasRules := range []bool{false, true} {
-		for i := range reports {
-			r := &reports[i]
-			converted := c.cache[r.Ingress]
-			if converted == nil || converted.catchAll == nil || (len(r.Ingress.Spec.Rules) > 0) != hasRules {
+}
+
+// buildServers builds the servers whose inputs have changed, the most specific hosts first.
+func (p *pass) buildServers() {
+	previous := p.servers
+	p.servers = make(map[serverKey]*server, len(p.inputs))
+	for _, level := range []int{exactHost, wildcardHost, anyHost} {
+		for _, key := range p.keys {
+			if specificity(key.host) != level {
 				continue
 			}
-			if first, ok := r.claim(claim{kind: catchAllClaim}, nil, owners); ok {
-				objects.IngressRoutes = append(objects.IngressRoutes, converted.catchAll)
-			} else if !hasRules {
-				r.warnf(ReasonConflict, "the default backend is not used: the Ingress %s has precedence", first.ingress)
+			in := p.inputs[key]
+			var wildcard *serverInput
+			if level == exactHost {
+				wildcard = p.inputs[serverKey{key.gateway, wildcardOf(key.host)}]
+				in.wildcardTLS = wildcard != nil && hasTLS(wildcard.members)
+			}
+
+			s := previous[key]
+			if s == nil || !s.equal(in) {
+				s = newServer(in)
+				s.keepRoutesOf(previous[key])
+			}
+			p.servers[key] = s
+
+			for _, outer := range []*serverInput{wildcard, p.inputs[serverKey{key.gateway, ""}]} {
+				if len(s.guards) > 0 && outer != nil && outer != in && p.Config.Compatibility != Nginx {
+					outer.inner = append(outer.inner, s)
+				}
 			}
 		}
 	}
-	return reports
 }
 
-// selectIngresses returns an empty report for each Ingress of PyServe's classes, oldest first.
-func selectIngresses(classes []*networkingv1.IngressClass, ingresses []*networkingv1.Ingress) (reports []Report) {
-	gateways := make(map[string]types.NamespacedName)
-	var defaults []*networkingv1.IngressClass
-	for _, class := range classes {
-		if class.Annotations[networkingv1.AnnotationIsDefaultIngressClass] == "true" {
-			defaults = append(defaults, class)
-		}
-		if class.Spec.Controller == translate.ControllerName {
-			gateways[class.Name] = gatewayOf(class.Spec.Parameters)
-		}
+const (
+	exactHost = iota
+	wildcardHost
+	anyHost
+)
+
+func specificity(host string) int {
+	switch {
+	case host == "":
+		return anyHost
+	case host[0] == '*':
+		return wildcardHost
 	}
-	defaultClass := ""
-	if len(defaults) > 0 { // the API server also selects the newest
-		defaultClass = slices.MinFunc(defaults, func(a, b *networkingv1.IngressClass) int {
-			return cmp.Or(b.CreationTimestamp.Compare(a.CreationTimestamp.Time), cmp.Compare(a.Name, b.Name))
-		}).Name
-	}
-	for _, in := range ingresses {
-		class := cmp.Or(ptr.Deref(in.Spec.IngressClassName, ""), in.Annotations[classAnnotation], defaultClass)
-		if gateway, ok := gateways[class]; ok {
-			reports = append(reports, Report{Ingress: in, Gateway: gateway})
-		}
-	}
-	slices.SortFunc(reports, func(x, y Report) int {
-		a, b := x.Ingress, y.Ingress
-		if c := a.CreationTimestamp.Compare(b.CreationTimestamp.Time); c != 0 {
-			return c
-		}
-		return cmp.Compare(a.Namespace+"/"+a.Name, b.Namespace+"/"+b.Name)
-	})
-	return reports
+	return exactHost
 }
 
-func gatewayOf(p *networkingv1.IngressClassParametersReference) types.NamespacedName {
-	if p == nil || ptr.Deref(p.APIGroup, "") != gatewayv1.GroupName || p.Kind != "Gateway" || p.Namespace == nil {
-		return types.NamespacedName{}
-	}
-	return types.NamespacedName{Namespace: *p.Namespace, Name: p.Name}
-}
-
-func (r *Report) warnf(reason, format string, args ...any) {
-	r.warnings = append(r.warnings, Warning{reason, fmt.Sprintf(format, args...)})
-}
-
-// Warnings returns the reasons why the Ingress, or a part of it, is not served. result is the translation of the
-// converted objects.
-func (r Report) Warnings(result *translate.Result) []Warning {
-	if r.Gateway.Name == "" {
-		return []Warning{{ReasonNoGateway, "the IngressClass has no Gateway: set its parameters to the Gateway's " +
-			"apiGroup, kind, namespace and name"}}
-	}
-	r.warnings = slices.Clone(r.warnings)
-	serves := func(g *translate.Gateway) bool { return g.Accepted && nameOf(g.Object) == r.Gateway }
-	if !slices.ContainsFunc(result.Gateways, serves) {
-		r.warnf(ReasonNoGateway, "the Gateway %s of the IngressClass does not exist or is not accepted", r.Gateway)
-	}
-	for _, problem := range result.IngressProblems[nameOf(r.Ingress)] {
-		r.warnf(ReasonInvalid, "%s", problem)
-	}
-	return r.warnings
-}
-
-// StatusUpdate returns a copy of the Ingress whose status has the Gateway's addresses, or nil if it already has them.
-func (r Report) StatusUpdate(addresses []gatewayv1.GatewayStatusAddress) *networkingv1.Ingress {
-	var points []networkingv1.IngressLoadBalancerIngress
-	for _, a := range addresses {
-		switch ptr.Deref(a.Type, gatewayv1.IPAddressType) {
-		case gatewayv1.IPAddressType:
-			points = append(points, networkingv1.IngressLoadBalancerIngress{IP: a.Value})
-		case gatewayv1.HostnameAddressType:
-			points = append(points, networkingv1.IngressLoadBalancerIngress{Hostname: a.Value})
+// collect passes on what the servers hold.
+func (p *pass) collect() {
+	byOwner := make(map[*conversion][]*server, len(p.conversions))
+	for _, key := range p.keys {
+		s := p.servers[key]
+		for _, c := range s.members {
+			byOwner[c] = append(byOwner[c], s)
+		}
+		if s.certificate != nil {
+			p.objects.IngressCertificates = append(p.objects.IngressCertificates, *s.certificate)
+		}
+		if s.wwwRoute != nil && p.servers[serverKey{key.gateway, s.wwwName()}] == nil {
+			p.addWWWRedirect(s)
 		}
 	}
-	if equality.Semantic.DeepEqual(points, r.Ingress.Status.LoadBalancer.Ingress) {
-		return nil
+
+	for i := range p.reports {
+		r := &p.reports[i]
+		p.addRoutes(r.converted, byOwner[r.converted])
+		for _, s := range byOwner[r.converted] {
+			r.warnings = append(r.warnings, s.warnings[r.converted]...)
+		}
 	}
-	updated := r.Ingress.DeepCopy()
-	updated.Status.LoadBalancer.Ingress = points
-	return updated
+	for name, g := range p.objects.IngressGateways {
+		base := p.conversions[conversionID{ingress: p.bases[name]}]
+		p.addRoutes(base, byOwner[base])
+		g.ClientAuth = p.clientAuth(name)
+	}
+}
+
+func (p *pass) addWWWRedirect(s *server) {
+	p.objects.IngressRoutes = append(p.objects.IngressRoutes, s.wwwRoute)
+	if s.coversWWW {
+		certificate := *s.certificate
+		certificate.Hosts = []string{s.wwwName()}
+		p.objects.IngressCertificates = append(p.objects.IngressCertificates, certificate)
+	}
+}
+
+// addRoutes adds the routes of one Ingress. Their order decides which get a number in their name: first the paths in
+// the order of the rules, and then the default backends by host.
+func (p *pass) addRoutes(c *conversion, servers []*server) {
+	add := func(fallback bool, position func(*server) string) {
+		slices.SortStableFunc(servers, func(a, b *server) int { return cmp.Compare(position(a), position(b)) })
+		for _, s := range servers {
+			for _, yields := range []bool{false, true} {
+				if route := s.routes[routeKey{c, yields, fallback}]; route != nil {
+					p.objects.IngressRoutes = append(p.objects.IngressRoutes, route)
+				}
+			}
+		}
+	}
+	add(false, func(s *server) string { return fmt.Sprintf("%9d", slices.Index(c.hosts, s.source)) })
+	add(true, func(s *server) string { return cmp.Or(s.host, "~") })
 }
 
 func byName[T metav1.Object](objects []T) map[types.NamespacedName]T {

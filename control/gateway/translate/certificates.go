@@ -18,26 +18,28 @@ type keyPair struct {
 }
 
 func (s *snapshot) keyPair(key objectKey) *keyPair {
-	return memoize(s, key, func() *keyPair {
-		dir := key.namespace + "/" + key.name + "/"
-		pair := &keyPair{certFile: dir + corev1.TLSCertKey, keyFile: dir + corev1.TLSPrivateKeyKey}
-		secret := get[*corev1.Secret](s, key)
-		switch {
-		case secret == nil:
-			pair.err = fmt.Errorf("%s does not exist", key)
-		case len(secret.Data[corev1.TLSCertKey]) == 0 || len(secret.Data[corev1.TLSPrivateKeyKey]) == 0:
-			pair.err = fmt.Errorf("%s must have the keys tls.crt and tls.key", key)
-		default:
-			pair.files = map[string][]byte{
-				pair.certFile: secret.Data[corev1.TLSCertKey], pair.keyFile: secret.Data[corev1.TLSPrivateKeyKey],
-			}
-			ssl := mapping{"enabled": true, "cert_file": pair.certFile, "key_file": pair.keyFile}
-			if err := check("ssl: "+flow(ssl), "", pair.files); err != nil {
-				pair.err = fmt.Errorf("%s is invalid: %w", key, err)
-			}
+	return memoize(s, key, func() *keyPair { return newKeyPair(key, get[*corev1.Secret](s, key)) })
+}
+
+// newKeyPair validates a Secret, which may be nil.
+func newKeyPair(key objectKey, secret *corev1.Secret) *keyPair {
+	dir := key.namespace + "/" + key.name + "/"
+	pair := &keyPair{certFile: dir + corev1.TLSCertKey, keyFile: dir + corev1.TLSPrivateKeyKey}
+	switch {
+	case secret == nil:
+		pair.err = fmt.Errorf("%s does not exist", key)
+	case len(secret.Data[corev1.TLSCertKey]) == 0 || len(secret.Data[corev1.TLSPrivateKeyKey]) == 0:
+		pair.err = fmt.Errorf("%s must have the keys tls.crt and tls.key", key)
+	default:
+		pair.files = map[string][]byte{
+			pair.certFile: secret.Data[corev1.TLSCertKey], pair.keyFile: secret.Data[corev1.TLSPrivateKeyKey],
 		}
-		return pair
-	})
+		ssl := mapping{"enabled": true, "cert_file": pair.certFile, "key_file": pair.keyFile}
+		if err := check("ssl: "+flow(ssl), "", pair.files); err != nil {
+			pair.err = fmt.Errorf("%s is invalid: %w", key, err)
+		}
+	}
+	return pair
 }
 
 // resolveKeyPair resolves a reference to a TLS Secret. invalid is the reason for any problem but a missing grant.

@@ -30,6 +30,9 @@ func (g *gateway) render(t *table, proxies Proxies) {
 			if proxies.Protocol {
 				listener["proxy_protocol"] = true
 			}
+			if g.servesOnlyIngress(p) {
+				listener["check_server_name"] = false
+			}
 			item(&listeners, listener)
 		}
 		scope := []string{p.listenerName()}
@@ -58,6 +61,9 @@ func (g *gateway) render(t *table, proxies Proxies) {
 			}
 			item(&clientAuth, auth)
 		}
+		for _, entry := range g.ingressClientAuth(p) {
+			item(&clientAuth, entry)
+		}
 	}
 
 	b := bytes.NewBuffer(make([]byte, 0, t.usage[routeBytes]+4096))
@@ -78,10 +84,10 @@ func (g *gateway) render(t *table, proxies Proxies) {
 		list("certificates", certificates)
 		list("client_auth", clientAuth)
 	}
-	fmt.Fprintf(b, "server:\n  port: %d\n  defaults: %s\n%s", mainPort, routeDefaults, proxies.serverKeys())
+	fmt.Fprintf(b, "server:\n  port: %d\n  defaults: %s\n%s", mainPort, routeDefaults, proxies.serverKeys()+g.ingress.serverKeys())
 	list("listeners", listeners)
 	list("tcp", t.lines[tcpSection])
-	list("reverse_proxy", t.lines[httpSection], t.lines[catchAllSection])
+	list("reverse_proxy", t.lines[httpSection], t.rankedLines(), t.lines[catchAllSection])
 	g.Config = b.Bytes()
 
 	digest := sha256.New()

@@ -19,6 +19,7 @@ type ruleInfo struct {
 	label    string
 	grpc     bool
 	ingress  bool
+	yields   bool // see [IngressRoute]
 	policies []objectKey
 	services []string // empty if the rule forwards no requests
 	// access has the access options that the policies set. The value is false for "off".
@@ -28,8 +29,8 @@ type ruleInfo struct {
 // describe returns the ruleInfo of a translated rule with the given Services.
 func (b *ruleBuilder) describe(rule *gatewayv1.HTTPRouteRule, services []string) *ruleInfo {
 	info := &ruleInfo{
-		object: b.object, label: b.label, grpc: b.kind == kindGRPCRoute, ingress: b.ingress.HTTPRoute != nil,
-		services: slices.Clone(services),
+		object: b.object, label: b.label, grpc: b.kind == kindGRPCRoute, ingress: b.ingress != nil,
+		yields: b.ingress != nil && b.ingress.Yields, services: slices.Clone(services),
 	}
 	for _, f := range rule.Filters {
 		if ref := f.ExtensionRef; ref != nil {
@@ -261,7 +262,7 @@ func (h *hostIndex) checkHidden(m *match) finding {
 	isOther := func(by *match) bool { return by != nil && by.rule != m.rule && !(by.rule.ingress && m.rule.ingress) }
 	first := h.first[matchKey{m.pathMatch, m.conditions, m.rule.grpc}]
 	switch {
-	case m.fallback:
+	case m.fallback || m.rule.yields:
 		return finding{}
 	case isOther(first) && len(m.sampled().all) > 0:
 		return finding{m, first, m.sampled().all[0], "which has the same match and is older or listed first"}

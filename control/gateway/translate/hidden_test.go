@@ -56,7 +56,18 @@ func TestWarningsOfIngresses(t *testing.T) {
 	} {
 		o := objectsWithWarnings(t)
 		i := indexOfRoute(o, name)
-		o.IngressRoutes = []*IngressRoute{{HTTPRoute: o.HTTPRoutes[i]}}
+		route := &IngressRoute{HTTPRoute: o.HTTPRoutes[i].DeepCopy()}
+		for _, rule := range route.Spec.Rules {
+			path, _ := pathOf(&rule.Matches[0])
+			action := IngressAction{Options: Options{
+				"backends": []any{Options{"kubernetes": "app/web", "port": "http"}},
+				"ip":       Options{"allow": []string{"192.0.2.0/24"}},
+			}}
+			route.Rules = append(route.Rules,
+				IngressRule{Name: "0", Match: path.kind, Path: path.path, Actions: []IngressAction{action}})
+		}
+		route.Spec.Rules = nil
+		o.IngressRoutes = []*IngressRoute{route}
 		o.HTTPRoutes = slices.Delete(o.HTTPRoutes, i, i+1)
 
 		got := new(Translator).Translate(o).IngressProblems[types.NamespacedName{Namespace: "app", Name: name}]

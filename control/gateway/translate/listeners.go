@@ -21,6 +21,7 @@ type gateway struct {
 	ports    map[int32]*port
 	usage    usage // of listeners
 	bindings []*binding
+	ingress  *IngressGateway // nil if unset
 
 	clientCertificate    *keyPair // nil if unset
 	rejected, unresolved *problem

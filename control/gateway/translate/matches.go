@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"regexp"
 	resyntax "regexp/syntax"
-	"slices"
 	"strings"
 
 	"k8s.io/utils/ptr"
@@ -27,6 +26,11 @@ type match struct {
 	rule        *ruleInfo
 	calls       *match   // for a GRPCRoute, the same match restricted to gRPC calls
 	samples     *samples // see [match.sampled]
+
+	// These are set only for an Ingress. Variants have further conditions, and are tried first.
+	rank      int // see [IngressRule]
+	variants  []*match
+	isVariant bool
 }
 
 type pathMatch struct {
@@ -59,30 +63,36 @@ func (m *match) keys(asRegex bool) string {
 	return m.pathKeys + m.conditions
 }
 
+// isHiddenBy reports whether an earlier match of the same path takes all requests of m.
+func (m *match) isHiddenBy(other *match) bool {
+	return other.conditions == m.conditions || m.fallback && !other.isVariant
+}
+
+func (m *match) setPathKeys() {
+	switch m.kind {
+	case gatewayv1.PathMatchPathPrefix:
+		m.pathKeys = pairs(mapping{"path": literal(m.path)})
+	case gatewayv1.PathMatchExact:
+		m.pathKeys = pairs(mapping{"path": literal(m.path), "match": "exact"})
+	default:
+		m.pathKeys = pairs(mapping{"path": m.path, "match": "regex"})
+		m.regexSize = regexSizes(mapping{"regex": m.path})
+	}
+}
+
 func (c *compiler) newMatch(spec *gatewayv1.HTTPRouteMatch) (*match, error) {
 	path, err := pathOf(spec)
 	if err != nil {
 		return nil, err
 	}
 	m := &match{pathMatch: path}
-	switch path.kind {
-	case gatewayv1.PathMatchPathPrefix:
-		m.pathKeys = pairs(mapping{"path": literal(path.path)})
-	case gatewayv1.PathMatchExact:
-		m.pathKeys = pairs(mapping{"path": literal(path.path), "match": "exact"})
-	default:
-		m.pathKeys, m.regexSize = pairs(mapping{"path": path.path, "match": "regex"}), regexSizes(mapping{"regex": path.path})
-	}
+	m.setPathKeys()
 	headers, query := mapping{}, mapping{}
 	for _, h := range spec.Headers {
 		err = cmp.Or(err, addCondition(headers, strings.ToLower(string(h.Name)), string(ptr.Deref(h.Type, "Exact")), h.Value))
 	}
 	for _, q := range spec.QueryParams {
 		err = cmp.Or(err, addCondition(query, string(q.Name), string(ptr.Deref(q.Type, "Exact")), q.Value))
-	}
-	if c.ingress.HTTPRoute != nil && slices.ContainsFunc(c.hostnames, func(h string) bool { return strings.HasPrefix(h, "*") }) {
-		hosts := strings.NewReplacer(".", `\.`, "*", "[^.]+").Replace(strings.Join(c.hostnames, "|"))
-		headers["host"] = mapping{"regex": "^(?:" + hosts + ")$"}
 	}
 	const radix = specificityRadix
 	conditions := mapping{}
@@ -91,9 +101,6 @@ func (c *compiler) newMatch(spec *gatewayv1.HTTPRouteMatch) (*match, error) {
 	}
 	setIfAny(conditions, "headers", headers)
 	setIfAny(conditions, "query", query)
-	if m.fallback = c.ingress.Fallback; m.fallback {
-		conditions["priority"] = -1
-	}
 	m.conditions, m.regexSize = pairs(conditions), m.regexSize+regexSizes(conditions)
 	return m, err
 }

@@ -208,9 +208,7 @@ func secretFile(file, namespace string, secret func(name string) *corev1.Secret)
 	if s == nil {
 		return nil, fmt.Errorf("the Secret %s/%s does not exist", namespace, name)
 	}
-	// A Gateway's keys also protect the sessions of other namespaces.
-	ownedByGateway := slices.ContainsFunc(s.OwnerReferences, func(o metav1.OwnerReference) bool { return o.Kind == "Gateway" })
-	if ownedByGateway || s.Type == corev1.SecretTypeServiceAccountToken {
+	if IsReservedSecret(s) {
 		return nil, fmt.Errorf("the Secret %s/%s belongs to a Gateway or a service account", namespace, name)
 	}
 	content, ok := s.Data[key]
@@ -218,6 +216,13 @@ func secretFile(file, namespace string, secret func(name string) *corev1.Secret)
 		return nil, fmt.Errorf("the Secret %s/%s has no key %s", namespace, name, key)
 	}
 	return content, nil
+}
+
+// IsReservedSecret reports whether routes must not read a Secret. A Gateway's keys also protect the
+// sessions of other namespaces.
+func IsReservedSecret(s *corev1.Secret) bool {
+	isGateway := func(o metav1.OwnerReference) bool { return o.Kind == "Gateway" }
+	return slices.ContainsFunc(s.OwnerReferences, isGateway) || s.Type == corev1.SecretTypeServiceAccountToken
 }
 
 // checkPolicy validates options as those of a team's route. It modifies options.

@@ -70,6 +70,11 @@ func routesOf(objects *Objects) []*route {
 		position[r] = i + 1
 	}
 	slices.SortFunc(all, func(a, b *route) int {
+		if a.yields() && !b.yields() {
+			return 1
+		} else if b.yields() && !a.yields() {
+			return -1
+		}
 		if order := compareAge(a.Object, b.Object); order != 0 {
 			return order
 		}
@@ -77,6 +82,8 @@ func routesOf(objects *Objects) []*route {
 	})
 	return all
 }
+
+func (r *route) yields() bool { return r.ingress != nil && r.ingress.Yields }
 
 // attach resolves the parentRefs that select PyServe's Gateways and ListenerSets.
 func (r *route) attach(s *snapshot, parents map[objectKey]*parent) {

@@ -34,7 +34,7 @@ type ruleSet struct {
 // compileKey holds everything that a ruleSet depends on, apart from lookups.
 type compileKey struct {
 	object            Object
-	ingress           IngressRoute
+	ingress           *IngressRoute
 	clientCertificate *keyPair
 	invalidClientCert bool
 	passthrough       bool // the nodes cannot originate TLS
@@ -49,12 +49,15 @@ type compiler struct {
 }
 
 func (s *snapshot) compile(r *route, g *gateway, passthrough bool) *ruleSet {
-	key := compileKey{r.Object, ptr.Deref(r.ingress, IngressRoute{}), g.clientCertificate, g.unresolved != nil, passthrough}
+	key := compileKey{r.Object, r.ingress, g.clientCertificate, g.unresolved != nil, passthrough}
 	return memoize(s, key, func() *ruleSet {
 		c := &compiler{s, key, &ruleSet{}, r.kind}
 		for _, host := range r.hostnames {
 			c.hostnames = append(c.hostnames, string(host))
 			c.invalidHostname = c.invalidHostname.join(checkHostname(string(host)))
+		}
+		if r.ingress != nil {
+			c.addIngressRules()
 		}
 		switch o := r.Object.(type) {
 		case *gatewayv1.HTTPRoute:
@@ -123,11 +126,13 @@ func (b *ruleBuilder) finish(err error) {
 }
 
 // errorResponse is the respond section for requests that a rule cannot serve. gRPC clients see 503 as UNAVAILABLE.
-func (c *compiler) errorResponse() mapping {
+func (c *compiler) errorResponse() mapping { return mapping{"status": c.errorStatus()} }
+
+func (c *compiler) errorStatus() int {
 	if c.kind == kindGRPCRoute {
-		return mapping{"status": http.StatusServiceUnavailable}
+		return http.StatusServiceUnavailable
 	}
-	return mapping{"status": cmp.Or(c.ingress.Status, http.StatusInternalServerError)}
+	return http.StatusInternalServerError
 }
 
 // addRule adds the matches of a rule. An invalid rule keeps its valid matches and responds with an error, because a
@@ -140,15 +145,10 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 	name := c.object.GetName() + "/" + string(ptr.Deref(rule.Name, gatewayv1.SectionName(strconv.Itoa(index))))
 	if c.kind == kindGRPCRoute {
 		name = "grpc:" + name
-	} else if c.ingress.HTTPRoute != nil {
-		name = "ingress:" + name
 	}
 	name = c.object.GetNamespace() + "/" + name
-	var err error
 	firstService := len(c.services)
-	if b.unavailable = c.ingress.Status != 0; !b.unavailable {
-		err = b.translate(rule, name)
-	}
+	err := b.translate(rule, name)
 	pools := len(rule.BackendRefs) + len(rule.Filters) // each backend or mirror may get a copy
 	serve := &action{pairs(b.options), b.redirect, regexSizes(b.options), (totalSize(b.files) + b.policyBytes) * pools}
 	info := b.describe(rule, c.services[firstService:])
@@ -174,8 +174,7 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 		matches = append(matches, m)
 	}
 	if err != nil || b.unavailable {
-		// With ip, nodes reject ambiguous paths such as //admin, which could reach the backend through another rule.
-		fail := &action{keys: pairs(mapping{"respond": c.errorResponse(), "ip": mapping{"allow": []string{"0.0.0.0/0", "::/0"}}})}
+		fail := &action{keys: pairs(Unavailable(c.errorStatus()))}
 		b.files, matches = nil, slices.DeleteFunc(matches, func(m *match) bool {
 			matchErr := checkRoute(m.keys(false)+fail.keys, nil)
 			m.action, err = fail, cmp.Or(err, matchErr)

@@ -19,6 +19,7 @@ const reasonLimitExceeded = "LimitExceeded"
 // have added, so a new route changes only its own lines.
 type table struct {
 	lines      [sectionCount][]string
+	ranks      []int // of the lines in rankedSection
 	files      map[string][]byte
 	terminated map[*listener][]string // the hosts of TLSRoutes on listeners that terminate TLS
 
@@ -37,6 +38,7 @@ const (
 	httpSection = iota
 	catchAllSection
 	tcpSection
+	rankedSection // see [table.rankedLines]
 	sectionCount
 )
 
@@ -104,7 +106,9 @@ func (t *table) add(b *binding, divisor int) bool {
 		}
 	}
 	var terminated []site
-	if rules.stream != "" {
+	if rules.stream != "" && b.ingress != nil {
+		t.addPassthrough(b)
+	} else if rules.stream != "" {
 		terminated = t.addStream(b)
 	}
 	for _, service := range rules.services {
@@ -149,7 +153,7 @@ func (t *table) add(b *binding, divisor int) bool {
 func (t *table) claim(s slot, m *match) (rank int, ok bool) {
 	earlier := t.slots[s]
 	for _, other := range earlier {
-		if other.conditions == m.conditions || m.fallback {
+		if m.isHiddenBy(other) {
 			return 0, false
 		}
 		if other.specificity == m.specificity {
@@ -180,6 +184,10 @@ type variantKey struct {
 
 // addMatch adds as few routes as possible for a match, since rate limits and metrics are per route.
 func (t *table) addMatch(m *match, sites []site) {
+	if len(m.variants) > 0 {
+		t.addVariants(m, sites)
+	}
+
 	var variants []variant
 	for _, s := range sites {
 		at := address{s.listener.port, s.host}
@@ -193,7 +201,7 @@ func (t *table) addMatch(m *match, sites []site) {
 			redirect: m.action.redirect.keys(at.port), asRegex: m.pathMatch == catchAll && t.regexHosts[at], anyHost: s.host == "",
 		}
 		// With an order, it is not an error that another tenant's route hides this one.
-		if m.conditions != "" || key.asRegex || m.kind == gatewayv1.PathMatchRegularExpression {
+		if m.conditions != "" || key.asRegex || m.isRegex() || len(m.variants) > 0 {
 			key.order = 1 + rank - m.specificity*(maxMatchesPerPath+1)
 		}
 		i := slices.IndexFunc(variants, func(v variant) bool {
@@ -234,11 +242,27 @@ func (t *table) addVariant(m *match, v *variant) {
 		section = catchAllSection
 		t.pending.cost[regexInstructions] += catchAllSize
 	}
+	if m.rank > 0 {
+		section = rankedSection
+		t.ranks = append(t.ranks[:len(t.lines[section])], m.rank)
+	}
 	t.addLine(section, "name: "+strconv.Quote(t.uniqueName(m.name, maxNameBytes))+", listeners: ["+strings.Join(listeners, ", ")+"]"+
 		hosts+m.keys(v.asRegex)+order+m.action.keys+v.redirect)
 	t.pending.cost[routeCount]++
 	t.pending.cost[regexInstructions] += m.regexSize + m.action.regexSize
 	t.pending.cost[fileBytes] += m.action.fileBytes
+}
+
+// rankedLines returns the regex routes of Ingresses in the order of their ranks.
+func (t *table) rankedLines() []string {
+	var byRank [][]string
+	for i, line := range t.lines[rankedSection] {
+		for len(byRank) <= t.ranks[i] {
+			byRank = append(byRank, nil)
+		}
+		byRank[t.ranks[i]] = append(byRank[t.ranks[i]], line)
+	}
+	return slices.Concat(byRank...)
 }
 
 // hostList formats validated hostnames, which need no escapes.

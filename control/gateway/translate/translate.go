@@ -53,25 +53,7 @@ type Objects struct {
 	// certificates take precedence.
 	IngressRoutes       []*IngressRoute
 	IngressCertificates []IngressCertificate
-}
-
-// IngressRoute is an HTTPRoute that is derived from an Ingress. Its wildcard hostnames match exactly one label, and
-// its PyServe routes are named NAMESPACE/ingress:NAME/RULE.
-type IngressRoute struct {
-	*gatewayv1.HTTPRoute
-	Status   int  // if not zero, every rule responds with this status
-	Fallback bool // the route is a default backend, which only gets requests that match no other route
-}
-
-// IngressCertificatesOption is the TLS option, with the value "true", of listeners that serve [IngressCertificate]s.
-const IngressCertificatesOption = "pyserve.io/ingress-certificates"
-
-// IngressCertificate adds a TLS Secret to the HTTPS listeners of a Gateway that have the option
-// [IngressCertificatesOption]. It is served for Hosts, or for the listener's hostname if there are none.
-type IngressCertificate struct {
-	Ingress, Gateway types.NamespacedName
-	Secret           string // in the namespace of the Ingress
-	Hosts            []string
+	IngressGateways     map[types.NamespacedName]*IngressGateway
 }
 
 // Result is the outcome of a translation. It is immutable, and safe for concurrent use.
@@ -190,6 +172,9 @@ func (r *Result) addGateways(s *snapshot, objects *Objects) ([]*gateway, map[obj
 		}
 	}
 	for _, g := range gateways {
+		if settings := objects.IngressGateways[nameOf(g.Object)]; settings != nil {
+			g.addIngressSettings(s, settings)
+		}
 		g.findOverlaps()
 	}
 	return gateways, parents

@@ -32,6 +32,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/log"
 
 	"github.com/pyserve/pyserve/control/gateway/controller"
+	"github.com/pyserve/pyserve/control/gateway/ingress"
 	"github.com/pyserve/pyserve/control/gateway/provision"
 )
 
@@ -40,7 +41,7 @@ var version string
 
 type flags struct {
 	namespace, lease, advertise, control, listen, admin string
-	parameters, kubeconfig                              string
+	parameters, ingressConfig, kubeconfig               string
 	logLevel, logFormat                                 string
 	ingress, pprof                                      bool
 }
@@ -85,6 +86,7 @@ Each flag has an environment variable, such as PYSERVE_LOG_LEVEL for --log-level
 	f.StringVar(&o.control, "control", "", "`HOST:PORT` of the controller's Service, to which nodes connect (required)")
 	f.StringVar(&o.parameters, "parameters", "", "`YAML` text with the nodes' image and other default parameters (required)")
 	f.BoolVar(&o.ingress, "ingress", false, "also serve Ingress objects")
+	f.StringVar(&o.ingressConfig, "ingress-config", "", "`YAML` text with the chart's values for compatibility with ingress-nginx")
 	f.StringVar(&o.listen, "listen", ":7400", "gRPC address for nodes and pyservectl")
 	f.StringVar(&o.admin, "admin", ":7401", "HTTP address for /healthz, /readyz and /metrics")
 	f.BoolVar(&o.pprof, "pprof", false, "serve Go's profiles on the admin address")
@@ -112,7 +114,12 @@ func (o *flags) options(stderr io.Writer) (c controller.Options, err error) {
 	if o.namespace == "" || o.advertise == "" || o.control == "" || o.parameters == "" {
 		return c, errors.New("--namespace, --advertise, --control and --parameters are required; the Helm chart sets them. See --help")
 	}
-	c.Lease.Namespace, c.Lease.Name, c.Control, c.Ingress = o.namespace, o.lease, o.control, o.ingress
+	c.Lease.Namespace, c.Lease.Name, c.Control = o.namespace, o.lease, o.control
+	if o.ingress {
+		if c.Ingress, err = ingress.ParseConfig(o.ingressConfig, o.namespace); err != nil {
+			return c, fmt.Errorf("--ingress-config: %w", err)
+		}
+	}
 	if c.Logger, err = newLogger(stderr, o.logLevel, o.logFormat); err != nil {
 		return c, err
 	}

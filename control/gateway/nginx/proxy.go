@@ -1,0 +1,426 @@
+package nginx
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/visible"
+)
+
+// This file translates the annotations that decide how a request is redirected or forwarded.
+
+func (b *builder) addHTTPS() {
+	r, s := b.route, b.settings
+	r.https = s.https
+	if b.isBelow(s.noRedirect) {
+		return
+	}
+	if b.bool("ssl-redirect", true) {
+		r.redirectIfTLS = s.RedirectStatus
+	}
+	if b.bool("force-ssl-redirect", false) {
+		r.redirect = s.RedirectStatus
+	}
+}
+
+func (b *builder) addRedirect() {
+	name, status, highest := "temporal-redirect", http.StatusFound, http.StatusTemporaryRedirect
+	if b.text(name) == "" {
+		name, status, highest = "permanent-redirect", http.StatusMovedPermanently, http.StatusPermanentRedirect
+	}
+	if b.text(name) == "" {
+		return
+	}
+	if code := b.int(name+"-code", 0); code >= http.StatusMultipleChoices && code <= highest {
+		status = code
+	}
+
+	to := b.template(name, b.text(name))
+	if rest, ok := strings.CutPrefix(to, "{scheme}://"); ok {
+		to = "https://" + rest
+		b.differ(name, "$scheme is always https")
+	}
+	b.route.options["redirect"] = options{"to": withoutQuery(to), "status": status}
+}
+
+// withoutQuery keeps nodes from appending the request's query to a redirect's target.
+func withoutQuery(target string) string {
+	if strings.ContainsAny(target, "?#") {
+		return target
+	}
+	return target + "?"
+}
+
+func (b *builder) addForwardingHeaders() {
+	edits := b.section("request_headers")
+	edits["set"] = maps.Clone(b.settings.forwarded)
+	if !b.settings.underscores {
+		edits["remove_underscores"] = true
+	}
+
+	removed := []string{"Proxy"}
+	// Via keeps nginx pods from compressing. An external name needs it, as it may lead back here.
+	if b.Backend["host"] == nil {
+		removed = append(removed, "Via")
+	}
+	if auth, _ := b.route.options["auth"].(options); auth["basic"] != nil {
+		removed = append(removed, "Authorization")
+	}
+	edits["remove"] = removed
+}
+
+func (b *builder) addRewrite() {
+	const name = "rewrite-target"
+	if !b.rewrites(b.Path) {
+		return
+	}
+	target := b.text(name)
+	if strings.Contains(target, "://") {
+		b.refuse(name, "a URL is not supported: use temporal-redirect")
+		return
+	}
+
+	path, query, _ := strings.Cut(target, "?")
+	rewrite := b.section("rewrite")
+	rewrite["to"] = b.template(name, path)
+	if !strings.HasPrefix(path, "/") { // the first group may begin with the slash
+		rewrite["regex"] = "(?:" + b.Regex + ").*"
+	}
+	if strings.HasSuffix(target, "?") {
+		b.refuse(name, "removing the query is not supported")
+	}
+	for pair := range strings.SplitSeq(query, "&") {
+		if key, text, _ := strings.Cut(pair, "="); key != "" {
+			b.section("rewrite", "query", "set")[key] = b.template(name, text)
+		}
+	}
+
+	if prefix := b.text("x-forwarded-prefix"); prefix != "" {
+		b.section("request_headers", "set")["X-Forwarded-Prefix"] = b.template("x-forwarded-prefix", prefix)
+	}
+}
+
+func (b *builder) addHost() {
+	if host := b.text("upstream-vhost"); host != "" {
+		b.section("request_headers", "set")["Host"] = b.template("upstream-vhost", host)
+		b.route.options["preserve_host"] = false
+	}
+}
+
+var sizePattern = regexp.MustCompile(`^(\d{1,18})([kmg]?)$`)
+
+func parseSize(text string) (int64, error) {
+	const maxSize = 1 << 40 // of max_body_bytes
+	parts := sizePattern.FindStringSubmatch(strings.ToLower(strings.TrimSpace(text)))
+	if parts == nil {
+		return 0, errors.New("invalid size")
+	}
+	n, err := strconv.ParseInt(parts[1], 10, 64)
+	shift := map[string]int{"k": 10, "m": 20, "g": 30}[parts[2]]
+	return min(n, maxSize>>shift) << shift, err
+}
+
+func (b *builder) addBodyLimit() {
+	if size := value(b.Annotations, "proxy-body-size", 1<<20, parseSize); size > 0 {
+		b.route.options["max_body_bytes"] = size
+	}
+}
+
+func (b *builder) addTimeouts() {
+	const maxConnect, maxTimeout = 10 * time.Minute, 366 * 24 * time.Hour
+	seconds := func(name string, fallback int) time.Duration {
+		return min(time.Duration(cmp.Or(b.int(name, 0), fallback))*time.Second, maxTimeout)
+	}
+	read := seconds("proxy-read-timeout", 60)
+
+	timeouts := b.section("timeouts")
+	timeouts["connect"] = min(seconds("proxy-connect-timeout", 5), maxConnect)
+	timeouts["response_header"] = read
+	timeouts["idle"] = max(read, seconds("proxy-send-timeout", 60))
+	if b.int("proxy-read-timeout", 0) > 0 {
+		timeouts["websocket_idle"] = read
+	}
+}
+
+func (b *builder) addRetries() {
+	const name, maxAttempts = "proxy-next-upstream", 100
+	if !b.has(name) && !b.has(name+"-tries") {
+		return
+	}
+	attempts := min(cmp.Or(b.int(name+"-tries", 3), maxAttempts)-1, maxAttempts) // 0 tries is no limit
+	on := []any{"connect_failure"}
+	for _, word := range strings.Fields(cmp.Or(b.text(name), "error timeout")) {
+		status, err := strconv.Atoi(strings.TrimPrefix(word, "http_"))
+		switch {
+		case word == "off":
+			attempts = 0
+		case word == "non_idempotent":
+			b.differ(name, "a request that is not idempotent is never sent twice")
+		case err == nil && !slices.Contains(on, any(status)):
+			on = append(on, status)
+		}
+	}
+
+	b.route.options["retries"] = options{"attempts": attempts, "on": on}
+	if attempts == 0 {
+		b.route.options["retries"] = options{"attempts": 0}
+	}
+}
+
+func (b *builder) addProtocol() {
+	const name = "backend-protocol"
+	switch protocol := strings.ToUpper(b.text(name)); protocol {
+	case "", "HTTP":
+	case "HTTPS":
+		b.originateTLS()
+	case "GRPCS":
+		b.originateTLS()
+		fallthrough
+	case "GRPC":
+		b.route.protocol["http2"] = true
+	case "FCGI", "AUTO_HTTP", "AJP":
+		b.refuse(name, "%s is not supported", protocol)
+	default:
+		b.remark(name, "the invalid value %s is ignored, as by ingress-nginx", visible.Quote(protocol))
+	}
+}
+
+// addPassthrough uses TLS for the requests that reach the backend of "/" although the Ingress has
+// ssl-passthrough: those over plain HTTP, and all if passthrough is disabled.
+func (b *builder) addPassthrough() {
+	if b.bool("ssl-passthrough", false) && b.Path == "/" && b.route.protocol["ssl"] == nil {
+		b.originateTLS()
+	}
+}
+
+func (b *builder) originateTLS() {
+	const name = "proxy-ssl-secret"
+	r := b.route
+	r.protocol["ssl"], r.protocol["http2"] = true, r.protocol["http2"] == true
+	tls := b.section("tls")
+	tls["insecure_skip_verify"] = true
+	if !b.has(name) {
+		if b.text("proxy-ssl-verify") == "on" {
+			b.remark("proxy-ssl-verify", "ignored without proxy-ssl-secret, as by ingress-nginx")
+		}
+		return
+	}
+	data, ok := b.secret(name)
+	if !ok {
+		return
+	}
+
+	r.ownTLS = true
+	if cert, key := data[corev1.TLSCertKey], data[corev1.TLSPrivateKeyKey]; len(cert) > 0 && len(key) > 0 {
+		tls["cert_file"], tls["key_file"] = addFile(r.files, cert), addFile(r.files, key)
+	}
+	if serverName := b.text("proxy-ssl-name"); serverName != "" {
+		tls["server_name"] = serverName
+	}
+	if b.text("proxy-ssl-verify") == "on" && len(data["ca.crt"]) > 0 {
+		tls["ca_file"] = addFile(r.files, data["ca.crt"])
+		delete(tls, "insecure_skip_verify")
+	}
+}
+
+func (b *builder) addAffinity() {
+	if b.text("affinity") != "cookie" {
+		return
+	}
+	sticky := b.section("sticky")
+	sticky["cookie"] = cmp.Or(b.text("session-cookie-name"), "INGRESSCOOKIE")
+
+	path := b.Path
+	if b.Regex != "" { // the last directory that all matching paths have
+		literal := "/" + strings.TrimPrefix(LiteralPrefix(path), "/")
+		path = literal[:strings.LastIndexByte(literal, '/')+1]
+		if literal == b.Path || strings.HasPrefix(b.Path, literal+"(/") {
+			path = literal
+		}
+	}
+	if encoded, err := syntax.NormalizePath(path); err == nil {
+		path = encoded
+	}
+	sticky["path"] = cmp.Or(b.text("session-cookie-path"), path)
+
+	const maxTTL = 400 * 24 * time.Hour // browsers keep no cookie for longer
+	if ttl := cmp.Or(b.int("session-cookie-max-age", 0), b.int("session-cookie-expires", 0)); ttl > 0 {
+		sticky["ttl"] = min(time.Duration(ttl)*time.Second, maxTTL)
+	}
+	if site := strings.ToLower(b.text("session-cookie-samesite")); isOneOf("none", "strict")(site) {
+		sticky["same_site"] = site
+	}
+	if b.has("session-cookie-domain") {
+		b.differ("session-cookie-domain", "the cookie is valid only for the host that sets it")
+	}
+}
+
+// LiteralPrefix returns the text with which all matches of a PCRE regex begin.
+func LiteralPrefix(regex string) string {
+	depth, inClass := 0, false
+	for i := 0; i < len(regex); i++ {
+		switch c := regex[i]; {
+		case c == '\\':
+			i++
+		case inClass || c == '[':
+			inClass = c != ']'
+		case c == '(':
+			depth++
+		case c == ')':
+			depth--
+		case c == '|' && depth <= 0:
+			return ""
+		}
+	}
+
+	end := strings.IndexAny(regex, `\.+*?()|[]{}^$`)
+	if end < 0 {
+		return regex
+	}
+	if end > 0 && strings.ContainsRune("*?{", rune(regex[end])) {
+		end--
+	}
+	return strings.ToValidUTF8(regex[:end], "")
+}
+
+func (b *builder) addBalancing() {
+	const name = "upstream-hash-by"
+	hash := options{}
+	switch key := strings.Trim(b.text(name), "${}"); {
+	case !b.has(name):
+		if b.text("load-balance") == "ewma" {
+			b.section("load_balancing")["policy"] = "p2c_ewma"
+		}
+		return
+	case key == "remote_addr" || key == "binary_remote_addr":
+		hash["on"] = "client_ip"
+	case key == "uri" || key == "request_uri":
+		hash["on"] = "path"
+	case strings.HasPrefix(key, "http_") && !strings.Contains(key, "$"):
+		hash["on"], hash["name"] = "header", strings.ReplaceAll(key[len("http_"):], "_", "-")
+	case strings.HasPrefix(key, "cookie_") && !strings.Contains(key, "$"):
+		hash["on"], hash["name"] = "cookie", key[len("cookie_"):]
+	default:
+		b.refuse(name, "must be one of $remote_addr, $request_uri, $uri, $http_NAME and $cookie_NAME")
+		return
+	}
+	b.route.options["load_balancing"] = options{"policy": "ring_hash", "hash": hash}
+}
+
+func (b *builder) addBackup() {
+	const name = "default-backend"
+	if !b.has(name) || b.text(name) == b.Service {
+		return
+	}
+	service, ok := b.lookup("Service", b.ingress.Namespace, b.text(name)).(*corev1.Service)
+	if !ok || len(service.Spec.Ports) == 0 || service.Spec.Type == corev1.ServiceTypeExternalName {
+		b.remark(name, "ignored, because there is no such Service with a port and endpoints")
+		return
+	}
+	b.route.backup = Backend(service, service.Spec.Ports[0])
+	b.differ(name, "the Service gets the request without X-Code and similar headers")
+}
+
+// Backend returns the entry of a route's backends for a port of a Service.
+func Backend(service *corev1.Service, port corev1.ServicePort) options {
+	backend := options{"kubernetes": service.Namespace + "/" + service.Name}
+	if port.Name != "" { // a number would select the pod's port
+		backend["port"] = port.Name
+	}
+	return backend
+}
+
+func (b *builder) addResponseEdits() {
+	replace := func(header, name, before, from, after, to string) {
+		if strings.HasPrefix(from, "~") || strings.Contains(from, "$") {
+			b.refuse(name, "a regex or variable is not supported")
+		}
+		edits := b.section("response_headers", "replace")
+		if edits[header] != nil {
+			b.refuse(name, "cannot be combined with proxy-cookie-domain")
+		}
+		// The numbers of the groups would be ambiguous in a regex path.
+		edits[header] = options{
+			"regex": "(?P<before>" + before + ")" + regexp.QuoteMeta(from) + "(?P<after>" + after + ")",
+			"to":    "{before}" + b.template(name, to) + "{after}",
+		}
+	}
+	if from, to, ok := b.pair("proxy-cookie-domain"); ok {
+		replace("Set-Cookie", "proxy-cookie-domain", `(?i:;\s*domain=)\.?`, strings.TrimPrefix(from, "."),
+			";|$", strings.TrimPrefix(to, "."))
+	}
+	if from, to, ok := b.pair("proxy-cookie-path"); ok {
+		replace("Set-Cookie", "proxy-cookie-path", `(?i:;\s*path=)`, from, "", to)
+	}
+	from, to := b.text("proxy-redirect-from"), b.text("proxy-redirect-to")
+	if !isOneOf("", "off", "default")(from) && !isOneOf("", "off")(to) {
+		replace("Location", "proxy-redirect-from", "^", from, "", to)
+	}
+	b.addCustomHeaders()
+}
+
+// pair returns the two words of an annotation, unless it is off.
+func (b *builder) pair(name string) (from, to string, ok bool) {
+	words := strings.Fields(b.text(name))
+	if len(words) == 2 && !strings.ContainsAny(b.text(name), `"';`) {
+		return words[0], words[1], true
+	}
+	if len(words) > 0 && b.text(name) != "off" {
+		b.refuse(name, "must be two words, or off")
+	}
+	return "", "", false
+}
+
+func (b *builder) addCustomHeaders() {
+	const name = "custom-headers"
+	if !b.has(name) {
+		return
+	}
+	// Any namespace is allowed, because the administrator decides which keys can be read.
+	source, ok := b.object(name, "ConfigMap", true).(*corev1.ConfigMap)
+	if !ok {
+		return
+	}
+	for header, text := range source.Data {
+		if !slices.Contains(b.settings.responseHeaders, header) {
+			b.refuse(name, "a key of the ConfigMap is not in the setting global-allowed-response-headers")
+			return
+		}
+		b.section("response_headers", "set")[header] = options{"literal": text}
+	}
+}
+
+func (b *builder) addMirror() {
+	const name = "mirror-target"
+	if !b.has(name) {
+		return
+	}
+	origin, ok := strings.CutSuffix(b.text(name), "$request_uri")
+	u, err := url.Parse(strings.TrimSuffix(origin, "/"))
+	if !ok || err != nil || u.Path != "" || u.RawQuery != "" || !isOneOf("http", "https")(u.Scheme) {
+		b.refuse(name, "must have the form https://HOST$request_uri")
+		return
+	}
+
+	mirror := options{"host": u.Hostname(), "port": cmp.Or(u.Port(), "80")}
+	if u.Scheme == "https" {
+		mirror["port"], mirror["ssl"] = cmp.Or(u.Port(), "443"), true
+		mirror["tls"] = options{"insecure_skip_verify": true}
+	}
+	if err := CheckDestination(u.Hostname(), u.Port()); err != nil {
+		b.refuse(name, "%v", err)
+	}
+	b.route.options["mirror"] = mirror
+	b.differ(name, "copies keep the request's Host header, and bodies over 64 KiB are not mirrored")
+}
