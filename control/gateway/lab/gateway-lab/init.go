@@ -25,10 +25,7 @@ import (
 const nonroot = 65532
 
 var images = map[string]kubelet.Image{
-	"pyserve": {
-		Programs: []string{"pyserve", "pyservectl", "pyserve-gateway"}, User: nonroot,
-		Env: []string{"PYSERVE_CONTEXT=/data/admin.yaml"},
-	},
+	"pyserve":    {Programs: []string{"pyserve", "pyservectl", "pyserve-gateway"}, User: nonroot},
 	"app":        {Programs: []string{"app"}, User: nonroot},
 	"echo-basic": {Programs: []string{"echo-basic"}, User: nonroot},
 	"coredns":    {Programs: []string{"echo-basic"}, User: nonroot}, // the suite waits for this pod, which only UDP tests use

@@ -41,8 +41,7 @@ var capacity = corev1.ResourceList{
 type Image struct {
 	Programs []string // found in PATH and mounted in /usr/bin; the first is the entrypoint
 	User     int64    // also the group; owns /data
-	Env      []string
-	Dynamic  bool // the programs need the machine's dynamic loader and libraries
+	Dynamic  bool     // the programs need the machine's dynamic loader and libraries
 }
 
 // Config configures a kubelet.

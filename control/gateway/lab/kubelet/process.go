@@ -48,7 +48,7 @@ func (w *worker) startProcess() (*process, error) {
 		return nil, err
 	}
 	p := &process{
-		env:  append([]string{"PATH=/usr/bin", "HOSTNAME=" + w.pod.Name}, image.Env...),
+		env:  []string{"PATH=/usr/bin", "HOSTNAME=" + w.pod.Name},
 		attr: &syscall.SysProcAttr{Chroot: filepath.Join(w.dir, "root"), Credential: credential, Setsid: true},
 	}
 	for name, value := range variables {
