@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/proxytest"
+	"github.com/pyserve/pyserve/node/proxy"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -227,4 +229,46 @@ func TestBackendOnAUnixSocket(t *testing.T) {
 	first.Close()
 	serveSocket(t, path)
 	get() // must not use the connection to the first server
+}
+
+func TestUnreadyPodKeepsOnlyItsTunnels(t *testing.T) {
+	const key = "kubernetes:shop/api"
+	n, b := newNode(t, Options{TunnelRemovalTime: time.Millisecond}), serviceRoute()
+	b.Pools["/api"].Backends[0] = &resourcev1.Backend{
+		Kubernetes: &resourcev1.KubernetesService{Namespace: "shop", Name: "api"}, Weight: 1,
+	}
+	b.Routes["/api"].Sticky = &resourcev1.Sticky{Cookie: "s"}
+	apply(t, n, 1, b)
+	old, _ := echoBackend(t)
+	n.SetEndpoints(key, loopbackEndpoints(old))
+	c := dialWebSocket(t, n, "/api")
+	_, _, cookie := getAPI(t, n, "")
+	owner := n.registry.BackendsOf(key)[0].Endpoints()[0]
+	pool := n.live.Load().routeFor(proxy.TunnelOwner{Key: model.RouteKey(b.Routes["/api"]), Route: "/api"})
+
+	pods := loopbackEndpoints(old, textBackend(t, "next"))
+	for _, state := range []model.EndpointState{model.EndpointTerminating, model.EndpointPending} {
+		pods[0].State = state
+		n.SetEndpoints(key, slices.Clone(pods))
+		if _, body, _ := getAPI(t, n, cookie); body != "next /" {
+			t.Errorf("state %d: a sticky client got %q, want the ready pod", state, body)
+		}
+		for _, p := range pool.EachPool {
+			if !p.KeepsTunnel(owner.Configured(), owner.Endpoint()) {
+				t.Errorf("state %d: the pod loses its tunnels", state)
+			}
+		}
+	}
+
+	n.SetEndpoints(key, slices.Clone(pods[:1]))
+	if status, _, _ := getAPI(t, n, cookie); status != http.StatusServiceUnavailable {
+		t.Errorf("without a ready pod, the status is %d, want 503", status)
+	}
+	if got := n.Routes().Backends()[0]; got.GetState() != fleetv1.BackendState_BACKEND_STATE_UNHEALTHY {
+		t.Errorf("without a ready pod, the backend is %v, want unhealthy", got)
+	}
+	wantEcho(t, c)
+
+	n.SetEndpoints(key, slices.Clone(pods[1:]))
+	wantGoingAway(t, c)
 }

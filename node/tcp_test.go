@@ -371,3 +371,33 @@ func TestTCPRejectPercent(t *testing.T) {
 		}
 	}
 }
+
+func TestTCPConnectionToAnUnreadyEndpoint(t *testing.T) {
+	for _, onUnhealthy := range []string{"keep", "close"} {
+		t.Run(onUnhealthy, func(t *testing.T) {
+			n := newTCPNode(t, Options{})
+			const key = "consul:db"
+			address := greeter(t, "db", nil)
+			n.registry.SetEndpoints(key, []model.Endpoint{{Address: address}})
+			n.applyf("server: {tcp: [{name: db, listen: 1, backends: [{consul: db}], on_unhealthy: %s}]}", onUnhealthy)
+			route := n.live.Load().tcp["db"]
+			testenv.Eventually(t, "the check passes", route.HasEndpoint)
+			c := n.dial("db")
+			wantLine(t, c, "", "db")
+
+			n.registry.SetEndpoints(key, []model.Endpoint{{Address: address, State: model.EndpointPending}})
+			if route.HasEndpoint() {
+				t.Error("the endpoint accepts new connections")
+			}
+			owner := proxy.TunnelOwner{Backend: n.registry.BackendsOf(key)[0].EndpointAt(address)}
+			if got := route.MayStayOpen(owner); got != (onUnhealthy == "keep") {
+				t.Errorf("MayStayOpen = %v", got)
+			}
+			if onUnhealthy == "keep" {
+				wantLine(t, c, "query\n", "query")
+			} else if _, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Error("the connection stays open")
+			}
+		})
+	}
+}

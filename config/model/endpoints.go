@@ -29,13 +29,22 @@ type Endpoint struct {
 	State   EndpointState
 }
 
+// IsPending reports whether e has the state [EndpointPending].
+func (e Endpoint) IsPending() bool { return e.State == EndpointPending }
+
+// AllPending reports whether every endpoint is pending, which is true of an empty list.
+func AllPending(endpoints []Endpoint) bool {
+	return !slices.ContainsFunc(endpoints, func(e Endpoint) bool { return !e.IsPending() })
+}
+
 // EndpointState indicates whether an endpoint should receive requests, according to its discovery source.
 type EndpointState uint8
 
 const (
 	// EndpointActive endpoints receive requests while they are healthy.
 	EndpointActive EndpointState = iota
-	// EndpointPending endpoints are health checked but receive no requests yet.
+	// EndpointPending endpoints are health checked and keep their tunnels, but receive no requests. They
+	// are new members of a deploy, or their source reports that they are not ready.
 	EndpointPending
 	// EndpointTerminating endpoints are shutting down. They receive requests only if no active endpoint is healthy.
 	EndpointTerminating

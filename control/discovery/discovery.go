@@ -23,7 +23,8 @@ type EndpointSource interface {
 	// Watch blocks until ctx is done, retrying after errors. It calls update with each full list, in any
 	// order, or with an error while the source is unreachable. The first success after an error must call
 	// update even if the list is unchanged. update neither blocks nor retains the slice. In place of an empty
-	// list, it may pass [ErrNoneReady] or an [EmptyError].
+	// list, it may pass [ErrNoneReady] or an [EmptyError]. An instance that exists but is not ready is
+	// listed as [model.EndpointPending].
 	Watch(ctx context.Context, backend *resourcev1.Backend, update func([]model.Endpoint, error))
 }
 

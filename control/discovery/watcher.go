@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -133,6 +134,9 @@ func (w *Watcher) run(ctx context.Context, key string, backend *resourcev1.Backe
 		if err == nil {
 			endpoints = endpointlist.Normalize(append([]model.Endpoint{}, endpoints...))
 			if len(endpoints) > model.MaxEndpoints {
+				endpoints = slices.DeleteFunc(endpoints, model.Endpoint.IsPending)
+			}
+			if len(endpoints) > model.MaxEndpoints {
 				err = fmt.Errorf("too many endpoints: %d (limit %d)", len(endpoints), model.MaxEndpoints)
 			}
 		}
@@ -193,6 +197,7 @@ func (w *Watcher) accept(key string, watch *watch, endpoints []model.Endpoint, c
 		endpoints, cause = []model.Endpoint{}, nil
 		watch.stopGrace()
 	} else if len(endpoints) > 0 {
+		endpoints = withoutStarting(endpoints, before.Endpoints)
 		watch.stopGrace()
 	} else if endpoints = missing(before.Endpoints); len(endpoints) > 0 && watch.grace == nil {
 		var timer *time.Timer
@@ -213,6 +218,21 @@ func (w *Watcher) accept(key string, watch *watch, endpoints []model.Endpoint, c
 	}
 	watch.list.Err, watch.list.Since = nil, time.Time{}
 	return before.Err != nil || changed
+}
+
+// withoutStarting removes the pending endpoints that the previous list lacks. They have no tunnels to
+// keep, and health checks that fail during their start would delay their first request. Without a
+// previous list, any of them may have tunnels.
+func withoutStarting(endpoints, previous []model.Endpoint) []model.Endpoint {
+	return slices.DeleteFunc(endpoints, func(e model.Endpoint) bool {
+		if !e.IsPending() || previous == nil {
+			return false
+		}
+		_, known := slices.BinarySearchFunc(previous, e, func(a, b model.Endpoint) int {
+			return strings.Compare(a.Address, b.Address)
+		})
+		return !known
+	})
 }
 
 // missing returns the endpoints to keep after the source reports an empty list. It drops terminating endpoints,

@@ -126,3 +126,17 @@ func TestEmptyListWithACause(t *testing.T) {
 		check("")
 	})
 }
+
+func TestOnlyInstancesThatMayHaveTunnelsStayPending(t *testing.T) {
+	withWatcher(t, List{}, func(_ *testing.T, _ *Watcher, s *manualSource, check func(string)) {
+		unready := func(address string) model.Endpoint {
+			return model.Endpoint{Address: address, State: model.EndpointPending}
+		}
+		s.update([]model.Endpoint{unready("a"), {Address: "b"}}, nil) // a previous leader may have listed a
+		check("a/1 b/0")
+		s.update([]model.Endpoint{unready("a"), unready("b"), unready("starting")}, nil)
+		check("a/1 b/1")
+		s.update([]model.Endpoint{unready("starting")}, nil)
+		check("")
+	})
+}

@@ -173,8 +173,9 @@ func (row statusRow) yieldStatus(yield func(BackendStatus, []EndpointStatus) boo
 		endpoints = *buffer
 		s.summarize(endpoints)
 	}
+	isReady := func(e EndpointStatus) bool { return !e.Pending }
 	s.FailOpen = s.State == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY && p.FailsOpen() &&
-		(len(endpoints) > 0 || m.Backend.Spec().Discovery == nil)
+		(slices.ContainsFunc(endpoints, isReady) || m.Backend.Spec().Discovery == nil)
 	return yield(s, endpoints)
 }
 

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/endpointlist"
 	"github.com/pyserve/pyserve/config/model"
 )
 
@@ -237,5 +239,9 @@ func (p *Pool) KeepsTunnel(member *Backend, address string) bool {
 		w := member.set.feed.watcher
 		return w != nil && w.Current() != nil && w.Current().Partial
 	}
-	return b.listedAs() != model.EndpointTerminating || p.AcceptsReturning(b)
+	// A terminating pod has a grace period to end its sessions. A container's tunnels are moved before it is killed.
+	source := member.spec.Discovery
+	isStoppedMember := b.listedAs() == model.EndpointTerminating && source != nil &&
+		strings.HasPrefix(source.Key, endpointlist.ServicePrefix)
+	return !isStoppedMember || p.AcceptsReturning(b)
 }

@@ -94,8 +94,11 @@ func (s *endpointSet) apply(l listing, from *predecessor) {
 	old := s.list.Load()
 	var pace bundle.Pace
 	c := s.compare(old, l, &pace)
-	if s.applied = l; len(l.endpoints) == 0 {
+	s.applied = l
+	if len(l.endpoints) == 0 {
 		s.setEmpty(l.reason)
+	} else if model.AllPending(l.endpoints) {
+		s.setEmpty("no ready endpoints")
 	}
 	if !c.edited && len(c.added) == 0 && len(c.removed) == 0 {
 		return
@@ -218,7 +221,7 @@ func (l *endpointList) with(c endpointChanges, version uint64) *endpointList {
 	return next
 }
 
-// setEmpty updates the parent backend's health verdict when the set has no endpoints. If the parent is a host
+// setEmpty updates the parent backend's health verdict when no endpoint is ready. If the parent is a host
 // name, setEmpty instead starts the parent's health check, which then fails with the DNS error.
 func (s *endpointSet) setEmpty(reason string) {
 	if s.feed.isHost() {
@@ -357,6 +360,11 @@ func (b *Backend) listedAs() model.EndpointState {
 
 // IsCanary reports whether b is a new member of a running deploy.
 func (b *Backend) IsCanary() bool { return b.listedAs() == model.EndpointCanary }
+
+// IsUnready reports whether b is an endpoint whose source allows it no requests at all.
+func (b *Backend) IsUnready() bool {
+	return b.listedAs() == model.EndpointPending && b.endpoint.weight.Load() != model.ReplacedWeight
+}
 
 // Listed returns an endpoint's state as reported by its discovery source. ok is false if the source has removed
 // the endpoint.

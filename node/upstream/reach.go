@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 )
 
@@ -23,7 +24,8 @@ func (p *Pool) Reach(ctx context.Context) error {
 		case len(b.Endpoints()) == 0 && b.set.feed.watcher != nil:
 			return nil
 		default:
-			targets, err = append(targets, b.Endpoints()...), fmt.Errorf("%s: %w", b.Address(), errNoEndpoints)
+			targets = slices.DeleteFunc(append(targets, b.Endpoints()...), (*Backend).IsUnready)
+			err = fmt.Errorf("%s: %w", b.Address(), errNoEndpoints)
 		}
 	}
 	if len(targets) == 0 {

@@ -55,7 +55,7 @@ func (c *Catalog) Prepare(
 	for _, key := range slices.Sorted(maps.Keys(lists)) {
 		if list := lists[key]; list.Err != nil {
 			warnings = append(warnings, fmt.Sprintf("cannot discover the endpoints of %s: %v", key, list.Err))
-		} else if len(list.Endpoints) == 0 {
+		} else if model.AllPending(list.Endpoints) {
 			warnings = append(warnings, key+" has no endpoints")
 		}
 	}

@@ -219,34 +219,28 @@ func (c *Client) query(ctx context.Context, service *resourcev1.ConsulService, i
 	return r, nil
 }
 
-// endpointsOf returns the endpoints of the usable instances, or the reason that there are none.
+// endpointsOf returns the endpoints of the instances, or the reason that there are none.
 func endpointsOf(instances []instance, allowWarning bool) (endpoints []model.Endpoint, err error) {
-	if len(instances) > 0 {
-		err = discovery.EmptyError("instances are registered without a port or a valid address")
-	}
 	for _, i := range instances {
 		address, valid := discovery.Address(strings.Trim(cmp.Or(i.Service.Address, i.Node.Address), "[]"), i.Service.Port)
-		if !valid {
-			continue
-		}
-		err = discovery.ErrNoneReady
-		if e, usable := i.endpoint(address, allowWarning); usable {
-			endpoints = append(endpoints, e)
+		if valid {
+			endpoints = append(endpoints, i.endpoint(address, allowWarning))
 		}
 	}
-	if len(endpoints) > 0 {
-		return endpoints, nil
+	if len(endpoints) == 0 && len(instances) > 0 {
+		return nil, discovery.EmptyError("instances are registered without a port or a valid address")
 	}
-	return nil, err
+	return endpoints, nil
 }
 
-func (i *instance) endpoint(address string, allowWarning bool) (e model.Endpoint, usable bool) {
-	e = model.Endpoint{Address: address, Weight: i.Service.Weights.Passing}
+// endpoint returns the instance's endpoint. One that fails a check is pending, so that it keeps its tunnels.
+func (i *instance) endpoint(address string, allowWarning bool) model.Endpoint {
+	e := model.Endpoint{Address: address, Weight: i.Service.Weights.Passing}
 	for _, check := range i.Checks {
 		switch weight := i.Service.Weights.Warning; {
 		case check.Status == "passing":
 		case check.Status != "warning" || !allowWarning:
-			return e, false
+			return model.Endpoint{Address: address, State: model.EndpointPending}
 		case weight == nil:
 			e.Weight = 1
 		case *weight == 0: // only as a last resort
@@ -255,5 +249,5 @@ func (i *instance) endpoint(address string, allowWarning bool) (e model.Endpoint
 			e.Weight = *weight
 		}
 	}
-	return e, true
+	return e
 }

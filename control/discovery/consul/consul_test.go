@@ -50,7 +50,7 @@ func TestInstances(t *testing.T) {
 			{"Node": {"Address": "not a host"}, "Service": {"Port": 80}},
 			{"Node": {"Address": "10.0.0.5"}, "Service": {"Port": 80}, "Checks": [{"Status": "passing"}, {"Status": "warning"}]},
 			{"Node": {"Address": "10.0.0.3"}, "Service": {"Port": 0}}]`, index, "7")
-		s.WantUpdate("10.0.0.1:80*3 [fd00::2]:81")
+		s.WantUpdate("10.0.0.1:80*3 [fd00::2]:81 10.0.0.5:80(pending)")
 		s.Expect("index=7", "wait=30s")
 		s.Respond(200, "[]", index, "8")
 		s.Expect("!index")
@@ -131,9 +131,9 @@ func TestCheckStates(t *testing.T) {
 		{"warning passing", `"Passing": 9, "Warning": 2`, true, "a:80*2"},
 		{"warning", `"Passing": 9`, true, "a:80"},
 		{"warning", `"Passing": 9, "Warning": 0`, true, "a:80(terminating)"},
-		{"warning", "", false, "error: no instance is ready"},
-		{"warning critical", "", true, "error: no instance is ready"},
-		{"maintenance", "", true, "error: no instance is ready"},
+		{"warning", "", false, "a:80(pending)"},
+		{"warning critical", "", true, "a:80(pending)"},
+		{"maintenance", "", true, "a:80(pending)"},
 	} {
 		text := fmt.Sprintf(`[{"Service": {"Address": "a", "Port": 80, "Weights": {%s}}, "Checks": [{"Status": "%s"}]}, {}]`,
 			c.weights, strings.ReplaceAll(c.states, " ", `"}, {"Status": "`))

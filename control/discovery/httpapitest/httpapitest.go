@@ -52,6 +52,9 @@ func Format(endpoints []model.Endpoint, err error) string {
 		if e.State == model.EndpointTerminating {
 			word += "(terminating)"
 		}
+		if e.IsPending() {
+			word += "(pending)"
+		}
 		words = append(words, word)
 	}
 	return strings.Join(words, " ")

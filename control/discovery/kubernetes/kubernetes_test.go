@@ -184,9 +184,10 @@ func TestEndpointsOf(t *testing.T) {
 	}{
 		{"", nil, ""},
 		{"", []string{`"addressType": "IPv4", "ports": null, "endpoints": null`}, ""},
-		{"", []string{with(`"ready": false`)}, "error: no instance is ready"},
-		{"", []string{with(`"ready": false, "serving": false, "terminating": true`)}, "error: no instance is ready"},
-		{"", []string{with(`"ready": false`), one + "," + v6}, "[fd00::1]:80"},
+		{"", []string{with(`"ready": false`)}, "10.0.0.1:80(pending)"},
+		{"", []string{with(`"ready": false, "serving": false, "terminating": true`)}, "10.0.0.1:80(pending)"},
+		{"", []string{with(`"ready": false`), one + "," + v6}, "10.0.0.1:80(pending) [fd00::1]:80"},
+		{"", []string{with(`"ready": false`), terminating}, "10.0.0.1:80(terminating)"},
 		{"", []string{terminating}, "10.0.0.1:80(terminating)"},
 		{"", []string{terminating, with(`"ready": true`)}, "10.0.0.1:80"},
 		{"", []string{one + "," + v4, one + "," + v6}, "10.0.0.1:80"},

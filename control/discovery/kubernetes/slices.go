@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/endpointlist"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/discovery"
 )
@@ -39,16 +40,21 @@ func (p Port) isTCP() bool { return p.Port != 0 && (p.Protocol == "" || p.Protoc
 // Conditions are an Endpoint's conditions; nil means unknown.
 type Conditions struct{ Ready, Serving, Terminating *bool }
 
-// state returns the endpoint's state, or false if it must not receive requests.
-func (c Conditions) state() (model.EndpointState, bool) {
-	ready := c.Ready == nil || *c.Ready
-	if c.Terminating == nil || !*c.Terminating {
-		return model.EndpointActive, ready
+// state returns the endpoint's state. A pod that is not ready is pending, so that it keeps its tunnels.
+func (c Conditions) state() model.EndpointState {
+	terminating := c.Terminating != nil && *c.Terminating
+	usable := c.Ready
+	if terminating && c.Serving != nil {
+		usable = c.Serving
 	}
-	if c.Serving == nil {
-		return model.EndpointTerminating, ready
+
+	switch {
+	case usable != nil && !*usable:
+		return model.EndpointPending
+	case terminating:
+		return model.EndpointTerminating
 	}
-	return model.EndpointTerminating, *c.Serving
+	return model.EndpointActive
 }
 
 // selectPort returns the port that matches want, or zero. want is a name, a number, or "" for the only port.
@@ -70,22 +76,23 @@ func (s *Slice) selectPort(want string) uint16 {
 }
 
 // Merge merges a Service's EndpointSlices. portName, if set, is the fallback for slices with no port
-// matching want. Merge returns an error if there are endpoints but no slice has the port, or none is ready.
+// matching want. Merge returns an error if there are endpoints but no slice has the port, or no address is valid.
 func Merge(all map[string]*Slice, want string, portName *string) ([]model.Endpoint, error) {
 	// A dual-stack Service lists every pod once per family.
 	v4, err4 := familyEndpoints(all, "IPv4", want, portName)
-	if len(v4) > 0 {
+	if !model.AllPending(v4) {
 		return v4, nil
 	}
 	v6, err6 := familyEndpoints(all, "IPv6", want, portName)
-	if len(v6) > 0 {
-		return v6, nil
+	if len(v4)+len(v6) > 0 {
+		return append(v4, v6...), nil
 	}
 	return nil, cmp.Or(err4, err6)
 }
 
 func familyEndpoints(all map[string]*Slice, family, want string, portName *string) ([]model.Endpoint, error) {
-	states, offered := make(map[string]model.EndpointState), make(map[string]bool)
+	var endpoints []model.Endpoint
+	offered := make(map[string]bool)
 	populated, matched := false, false
 	for _, s := range all {
 		if s.AddressType != family || len(s.Endpoints) == 0 {
@@ -104,15 +111,13 @@ func familyEndpoints(all map[string]*Slice, family, want string, portName *strin
 		}
 		matched = true
 		for _, e := range s.Endpoints {
-			state, usable := e.Conditions.state()
-			if !usable || len(e.Addresses) == 0 {
+			if len(e.Addresses) == 0 {
 				continue
 			}
 			// An endpoint that moves between slices briefly appears in both. Only an endpoint's first address is
 			// used, because Kubernetes defines no semantics for the others.
-			address, valid := discovery.Address(e.Addresses[0], number)
-			if _, seen := states[address]; valid && (!seen || state == model.EndpointActive) {
-				states[address] = state
+			if address, valid := discovery.Address(e.Addresses[0], number); valid {
+				endpoints = append(endpoints, model.Endpoint{Address: address, State: e.Conditions.state()})
 			}
 		}
 	}
@@ -123,12 +128,8 @@ func familyEndpoints(all map[string]*Slice, family, want string, portName *strin
 		}
 		return nil, fmt.Errorf("no TCP port %q; available ports: %q", want, ports)
 	}
-	if populated && len(states) == 0 {
+	if populated && len(endpoints) == 0 {
 		return nil, discovery.ErrNoneReady
 	}
-	endpoints := make([]model.Endpoint, 0, len(states))
-	for _, address := range slices.Sorted(maps.Keys(states)) {
-		endpoints = append(endpoints, model.Endpoint{Address: address, State: states[address]})
-	}
-	return endpoints, nil
+	return endpointlist.Normalize(endpoints), nil
 }

@@ -55,7 +55,7 @@ func (s *endpointSource) notify(slice *discoveryv1.EndpointSlice) {
 	}
 }
 
-// endpointsOf returns the usable endpoints of a Service's port. The name of an unnamed port is "".
+// endpointsOf returns the endpoints of a Service's port. The name of an unnamed port is "".
 func endpointsOf(slices []*discoveryv1.EndpointSlice, portName string) []model.Endpoint {
 	converted := make(map[string]*kubernetes.Slice, len(slices))
 	for _, slice := range slices {

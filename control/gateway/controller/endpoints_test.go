@@ -25,6 +25,9 @@ func formatEndpoints(endpoints []model.Endpoint) string {
 		if e.State == model.EndpointTerminating {
 			e.Address += "(terminating)"
 		}
+		if e.IsPending() {
+			e.Address += "(pending)"
+		}
 		list = append(list, e.Address)
 	}
 	return fmt.Sprint(list)
@@ -52,7 +55,8 @@ func TestEndpointsOf(t *testing.T) {
 		{"IPv6", "http", []string{v6}, "[[fd00::1]:8080]"},
 		{"conditions", "http", []string{v4("a", http, `{addresses: [10.0.0.1], conditions: {ready: false}},
 			{addresses: [10.0.0.2], conditions: {ready: false, serving: true, terminating: true}},
-			{addresses: [10.0.0.3], conditions: {ready: false, serving: false, terminating: true}}`)}, "[10.0.0.2:8080(terminating)]"},
+			{addresses: [10.0.0.3], conditions: {ready: false, serving: false, terminating: true}}`)},
+			"[10.0.0.1:8080(pending) 10.0.0.2:8080(terminating) 10.0.0.3:8080(pending)]"},
 	} {
 		got := formatEndpoints(endpointsOf(list[*discoveryv1.EndpointSlice](cachesWith(t, c.slices...)), c.port))
 		if got != c.want {

@@ -41,14 +41,13 @@ type container struct {
 // binding is a published port.
 type binding struct{ HostIP, HostPort string }
 
-// isMember reports whether the container is labeled and ready for requests. c may be nil.
+// isMember reports whether the container is labeled and has started. c may be nil.
 func (c *container) isMember() bool {
 	if c == nil {
 		return false
 	}
 	_, labeled := c.Config.Labels[serviceLabel]
-	health := c.State.Health.Status
-	return labeled && c.State.Running && !c.State.Paused && !c.State.Restarting && health != "starting" && health != "unhealthy"
+	return labeled && c.State.Running && !c.State.Paused && !c.State.Restarting && c.State.Health.Status != "starting"
 }
 
 // address returns the container's host:port. An empty host means all of the machine's addresses. A published

@@ -278,9 +278,12 @@ func (w *Watcher) describe(m *member) *fleetv1.Container {
 		return c
 	}
 	c.Address = visible.Short(address, maxText)
-	if m.stopping {
+	switch {
+	case m.State.Health.Status == "unhealthy": // it keeps its tunnels
+		c.State = uint32(model.EndpointPending)
+	case m.stopping:
 		c.State = uint32(model.EndpointTerminating)
-	} else if !m.missingSince.IsZero() {
+	case !m.missingSince.IsZero():
 		c.State = uint32(model.EndpointMissing)
 	}
 	return c

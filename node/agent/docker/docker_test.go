@@ -269,3 +269,22 @@ func TestSameSocket(t *testing.T) {
 	paths["hard"] = true
 	check()
 }
+
+func TestUnhealthyContainerIsPending(t *testing.T) {
+	d := dockertest.Start(t, "1.41")
+	a := api("1")
+	a.Health = "healthy"
+	d.Set("a", "start", a)
+	w := newWatcher(t, d, false)
+	run(t, w)
+	reports(t, w, "a=:1/0")
+
+	a.Health = "unhealthy"
+	d.Set("a", "health_status: unhealthy", a)
+	reports(t, w, "a=:1/1")
+
+	// It must not become the last resort. Events are handled in order, so b shows the effect of the signal.
+	d.Kill("a", "15")
+	d.Set("b", "start", api("2"))
+	reports(t, w, "a=:1/1 b=:2/0")
+}

@@ -100,8 +100,8 @@ func (r *Route) MayStayOpen(owner proxy.TunnelOwner) bool {
 }
 
 // MustClose reports whether a connection must be closed because on_unhealthy is "close" and its endpoint is
-// unhealthy according to this revision's health check. An endpoint that is no longer listed counts as unhealthy,
-// since its failure would go undetected, unless it is being drained by a service replacement.
+// unhealthy according to its source or this revision's health check. An endpoint that is no longer listed
+// counts as unhealthy, since its failure would go undetected, unless a service replacement is draining it.
 func (r *Route) MustClose(owner proxy.TunnelOwner) bool {
 	if !r.closeUnhealthy || owner.Backend == nil {
 		return false
@@ -113,7 +113,7 @@ func (r *Route) MustClose(owner proxy.TunnelOwner) bool {
 			return !isDraining
 		}
 	}
-	return b == nil || b.Verdict().State == upstream.Unhealthy
+	return b == nil || b.IsUnready() || b.Verdict().State == upstream.Unhealthy
 }
 
 // firstVerdictTime is how long after an endpoint's creation clients wait for its first health check. Without
@@ -125,7 +125,7 @@ const firstVerdictTime = time.Second
 func (r *Route) awaitsVerdict() bool {
 	pending := func(b *upstream.Backend) bool {
 		v := b.Verdict() // a healthy backend may not be eligible in the pool yet
-		return v.State != upstream.Unhealthy && time.Since(v.Since) < firstVerdictTime
+		return !b.IsUnready() && v.State != upstream.Unhealthy && time.Since(v.Since) < firstVerdictTime
 	}
 	return slices.ContainsFunc(r.pool.Members(), func(m upstream.Member) bool {
 		if endpoints := m.Backend.Endpoints(); len(endpoints) > 0 {
