@@ -30,6 +30,7 @@ type listenerSettings struct {
 	host            option[string]
 	port            option[uint32]
 	ssl             option[bool]
+	tlsOffloaded    option[bool]
 	proxyProtocol   option[bool]
 	isDefault       option[bool]
 	checkServerName option[bool]
@@ -52,6 +53,9 @@ var listenersSection = section[listenerDecoder, listenerSettings]{
 		{Name: "ssl", Form: "true or false", Default: "false",
 			Doc:  "enables TLS with the certificates in the `ssl` section, even if `ssl.enabled` is false",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.ssl.Take(v, r.Bool) }},
+		{Name: "tls_offloaded", Since: 5, Form: "true or false", Default: "false",
+			Doc:  "a load balancer has [terminated TLS](#tls_offloaded), so requests count as HTTPS",
+			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.tlsOffloaded.Take(v, r.Bool) }},
 		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "see `server.proxy_protocol`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.proxyProtocol.Take(v, r.Bool) }},
 		{Name: "default", Form: "true or false", Default: "false",
@@ -174,7 +178,7 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 	for _, l := range s.listeners.Value {
 		resource := &resourcev1.Listener{
 			Host: l.host.Value, Port: l.port.Value, ProxyProtocol: l.proxyProtocol.Value, Http3: l.http3.Value,
-			Additional: &resourcev1.AdditionalListener{Default: l.isDefault.Value},
+			Additional: &resourcev1.AdditionalListener{Default: l.isDefault.Value, TlsOffloaded: l.tlsOffloaded.Value},
 		}
 		resource.Additional.NoServerNameCheck = !l.checkServerName.Or(true)
 		if l.ssl.Value {
@@ -182,7 +186,10 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 				r.Errorf(l.ssl.At, "TLS requires a certificate: set cert_file and key_file in the ssl section")
 			}
 		}
-		if l.port.Value == 443 && !l.ssl.IsSet() {
+		if l.ssl.Value && l.tlsOffloaded.Value {
+			r.Errorf(l.tlsOffloaded.At, "applies only to a plain HTTP listener: remove it or ssl")
+		}
+		if l.port.Value == 443 && !l.ssl.IsSet() && !l.tlsOffloaded.Value {
 			r.Warnf(l.port.At, "port 443 serves plain HTTP: set ssl: true, or ssl: false if that is intended")
 		}
 		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.Value, "set ssl: true")

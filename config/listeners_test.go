@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -184,5 +185,22 @@ func TestTLSSettingProblems(t *testing.T) {
 			`"a b" is not a header name: use only letters, digits and hyphens`,
 	} {
 		wantProblems(t, sslDocument+"  "+settings+"\n", files, "6: ssl."+want)
+	}
+}
+
+func TestTLSOffloaded(t *testing.T) {
+	const text = "server: {listeners: [{name: a, port: 443, default: true, tls_offloaded: true%s}], " +
+		"reverse_proxy: [{port: 3000}]}"
+	r, problems := Parse(fmt.Appendf(nil, text, ""), nil)
+	if len(problems) > 0 {
+		t.Fatalf("problems = %v, want none", problems)
+	}
+	if l := r.FurtherListeners["a"]; !l.GetAdditional().GetTlsOffloaded() {
+		t.Errorf("listener = %v, want tls_offloaded", l)
+	}
+
+	_, problems = Parse(fmt.Appendf(nil, text, ", ssl: true"), nil)
+	if got := fmt.Sprint(problems); !strings.Contains(got, "tls_offloaded: applies only to a plain HTTP listener") {
+		t.Errorf("with ssl, the problems are %s", got)
 	}
 }

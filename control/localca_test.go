@@ -253,6 +253,8 @@ func TestCertificateOptionsWaitForOlderMembers(t *testing.T) {
 	for option, d := range map[string]Document{
 		"ssl.local_ca":           withLocalCA("true", "a.test"),
 		"ssl.acme.replace_files": {Data: []byte(replaceFiles)},
+		"server.listeners.tls_offloaded": {Data: []byte("server: {listeners: [{name: a, port: 443, tls_offloaded: true}], " +
+			"reverse_proxy: [{host: 10.0.0.1}]}")},
 	} {
 		older := slices.DeleteFunc(slices.Clone(model.NewerOptions()), func(name string) bool {
 			return name == option

@@ -88,6 +88,7 @@ func (c *compiler) buildServices() {
 		if s.table.AddressHeader == model.NoClientIPHeader {
 			s.table.Trusted = nil
 		}
+		s.table.TLSOffloaded = c.listeners[i].GetAdditional().GetTlsOffloaded()
 		if c.g.tracer != nil {
 			s.table.Tracing = c.g.tracer.policy
 		}

@@ -30,6 +30,7 @@ func listenerDetails(a, b *resourcev1.Listener) []string {
 		detailUnless(false, first, "tcp", a.GetTcp(), b.GetTcp()),
 		detailUnless("off", first, "ssl", onOff(a), onOff(b)),
 		listenerTLSDetails(first, a, b),
+		detailUnless(false, first, "tls_offloaded", a.GetAdditional().GetTlsOffloaded(), b.GetAdditional().GetTlsOffloaded()),
 		detailUnless(false, first, "http3", a.GetHttp3(), b.GetHttp3()),
 		detailUnless(false, first, "proxy_protocol", a.GetProxyProtocol(), b.GetProxyProtocol()),
 		detailUnless(true, first, "request_sample", !a.GetNoRequestSample(), !b.GetNoRequestSample()),

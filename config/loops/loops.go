@@ -175,7 +175,7 @@ func (f *finder) location(r *resourcev1.Route, at request) string {
 }
 
 func schemeOf(l *resourcev1.Listener) string {
-	if model.HasTLS(l) {
+	if model.HasTLS(l) || l.GetAdditional().GetTlsOffloaded() {
 		return "https"
 	}
 	return "http"

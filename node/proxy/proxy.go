@@ -41,6 +41,8 @@ type Table struct {
 	Port          uint16
 	// HTTPSPort is the port for the routes' redirects to HTTPS. Zero means 443.
 	HTTPSPort int
+	// TLSOffloaded is set if a load balancer terminates TLS for the listener.
+	TLSOffloaded bool
 	// HTTPS, if not nil, redirects requests to HTTPS.
 	HTTPS *HTTPSRedirect
 	// Forwarded, if not nil, reports whether a TCP route handles the TLS connections for a host.

@@ -86,6 +86,7 @@ func (req *request) readClient() {
 		trusted = req.table.Trusted
 		req.client.AddressHeader, req.client.ListenerPort = req.table.AddressHeader, req.table.Port
 	}
+	req.client.Offloaded = req.table != nil && req.table.TLSOffloaded
 	req.client.Read(&req.Request, trusted)
 }
 
@@ -196,7 +197,7 @@ func checkMaxForwards(r *http1.Request) *Failure {
 func (req *request) checkRequestLine() *Failure {
 	r := &req.Request
 	switch {
-	case r.HTTPS && !req.client.Secure && !req.client.Trusted: // RFC 9110 section 7.4
+	case r.HTTPS && !req.client.HTTPS() && !req.client.Trusted: // RFC 9110 section 7.4
 		return refused(http.StatusMisdirectedRequest, "An https URL cannot be requested over a connection without TLS.", nil)
 	case r.Method == http1.TRACE && r.Framing != http1.None: // RFC 9110 section 9.3.8
 		return refused(http.StatusBadRequest, "A TRACE request must not have a body.", nil)

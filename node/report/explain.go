@@ -108,7 +108,7 @@ func (g *Generation) listenerFor(port uint32, secure bool) *Listener {
 	}
 	return cmp.Or(
 		g.find(func(l *Listener) bool { return l.TLS == secure && l.HasPort(port) }),
-		g.find(func(l *Listener) bool { return !secure && l.HasPort(port) }),
+		g.find(func(l *Listener) bool { return (!secure || l.Table.TLSOffloaded) && l.HasPort(port) }),
 		g.find(func(l *Listener) bool { return !secure && l.Name == model.PlainListenerName }),
 		main)
 }

@@ -17,10 +17,12 @@ import (
 // Pseudonym is the proxy's name in Via, used to detect loops.
 const Pseudonym = "pyserve"
 
-// Client describes the client of a request. Set Peer, Secure and Subject, then call Read.
+// Client describes the client of a request. Set the fields up to Subject, then call Read.
 type Client struct {
 	Peer   netip.Addr // the other end of the connection
 	Secure bool       // the connection uses TLS
+	// Offloaded is set if a load balancer has terminated the connection's TLS.
+	Offloaded bool
 	// Subject is the subject of the verified client certificate, or nil.
 	Subject []byte
 	// SendsCertificate reports whether backends receive the client's certificate, verified or not.
@@ -47,7 +49,7 @@ var schemeHTTP, schemeHTTPS = []byte("http"), []byte("https")
 // Read populates c from r. trusted lists the networks of trusted proxies.
 func (c *Client) Read(r *http1.Request, trusted []netip.Prefix) {
 	c.Scheme, c.Host = schemeHTTP, r.Authority()
-	if c.Secure {
+	if c.Secure || c.Offloaded {
 		c.Scheme = schemeHTTPS
 	}
 	c.sentScheme = false

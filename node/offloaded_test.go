@@ -1,0 +1,51 @@
+package node
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+func TestOffloadedListenerCountsAsHTTPS(t *testing.T) {
+	n := newTCPNode(t, Options{})
+	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Scheme", r.Header.Get("X-Forwarded-Proto"))
+	}))
+	defer backend.Close()
+	n.applyf(`server:
+  trusted_proxies: [127.0.0.1]
+  listeners:
+    - {name: plain, port: 80, default: true}
+    - {name: offloaded, port: 443, default: true, tls_offloaded: true}
+    - {name: proxied, port: 444, default: true, tls_offloaded: true, proxy_protocol: true}
+  reverse_proxy: [{backends: [%q], sticky: {cookie: s}}]`, backend.Listener.Addr())
+
+	const proxyHeader = "PROXY TCP4 192.0.2.7 192.0.2.1 1234 443\r\n"
+	for _, c := range []struct{ listener, start, header, want string }{
+		{"plain", "GET /", "", "http"},
+		{"offloaded", "GET /", "", "https"},
+		{"offloaded", "GET /", "X-Forwarded-Proto: https\r\n", "https"},
+		{"offloaded", "GET /", "X-Forwarded-Proto: http\r\n", "http"},
+		{"proxied", proxyHeader + "GET /", "X-Forwarded-Proto: http\r\n", "https"}, // the client is not trusted
+		{"proxied", proxyHeader + "GET https://a.example/", "", "https"},
+	} {
+		conn := n.dial(c.listener)
+		io.WriteString(conn, fmt.Sprint(c.start, " HTTP/1.1\r\nHost: a.example\r\n", c.header, "\r\n"))
+		response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil {
+			t.Fatalf("%q: %v", c, err)
+		}
+		response.Body.Close()
+
+		if got := response.Header.Get("Scheme"); got != c.want {
+			t.Errorf("%q: the backend got the scheme %q", c, got)
+		}
+		if cookie := response.Header.Get("Set-Cookie"); strings.Contains(cookie, "Secure") != (c.want == "https") {
+			t.Errorf("%q: the cookie is %q", c, cookie)
+		}
+	}
+}
