@@ -14,6 +14,7 @@ controller:
     requests: {cpu: 100m, memory: 128Mi}
   logLevel: info
   logFormat: text
+  podLabels: {}
   podAnnotations:
     prometheus.io/scrape: "true"
     prometheus.io/port: "7401"
@@ -40,10 +41,14 @@ nodes:
     ipFamilyPolicy: SingleStack
     loadBalancerClass: ""
     loadBalancerSourceRanges: []
+    nodePorts: {} # by listener port, such as {"80": 30080}; only one Gateway can have a node port
   trustedProxies: [] # networks of a load balancer or CDN whose X-Forwarded-For is trusted
   proxyProtocol: false # trustedProxies send a PROXY protocol header
+  tlsOffloadedPorts: [] # ports of HTTP listeners for which the load balancer terminates TLS
   accessLog: none # text or json writes one to standard output
   preStopSeconds: 20 # must exceed the time that the load balancer takes to remove a machine
+  drainSeconds: 20 # grace period for requests and connections after that
+  podLabels: {}
   podAnnotations:
     prometheus.io/scrape: "true"
     prometheus.io/port: "7410"
@@ -67,4 +72,7 @@ ingress:
   defaultCertificate: "" # a TLS Secret in the release's namespace, for hosts without a certificate
   # The namespaces whose HTTPRoutes may attach to this Gateway. Ingress objects attach from all namespaces.
   routeNamespaces: {from: All}
+  address: "" # a static IP address for the load balancer
+  tlsOffloaded: false # the load balancer terminates TLS, and sends plain HTTP to port 443
+  tcpListeners: [] # further ports for TCPRoutes, such as {port: 22}
   nodes: {} # overrides for this Gateway's nodes, as in a Gateway's parametersRef

@@ -183,6 +183,18 @@ func TestPackagedChart(t *testing.T) {
 		}
 	}
 
+	rendered += l.Run(t, "helm", "template", chart, "--set", "ingress.address=192.0.2.7,ingress.tlsOffloaded=true",
+		"--set", "ingress.tcpListeners[0].port=22,ingress.nodes.service.nodePorts.22=30022",
+		"--set", "nodes.drainSeconds=300,controller.podLabels.team=edge")
+	for _, want := range []string{
+		`value: "192.0.2.7"`, "port: 443\n      protocol: HTTP\n", "tlsOffloadedPorts:\n    - 443",
+		"port: 22\n      protocol: TCP", `"22": 30022`, "drainSeconds: 300", `"team": "edge"`,
+	} {
+		if !strings.Contains(rendered, want) {
+			t.Errorf("the chart with values for a cutover lacks %q", want)
+		}
+	}
+
 	// The error for missing CRDs must name the version that the chart packages.
 	_, version, _ := strings.Cut(rendered, "gateway.networking.k8s.io/bundle-version: ")
 	version, _, _ = strings.Cut(version, "\n")
@@ -193,6 +205,7 @@ func TestPackagedChart(t *testing.T) {
 
 	for value, want := range map[string]string{
 		"nodes.replica=3": "replica", "ingress.nodes.image.repository=other": "ingress.nodes.image.repository is locked",
+		"nodes.locked={tlsOffloadedPorts},ingress.tlsOffloaded=true": "tlsOffloadedPorts is locked",
 	} {
 		output, err := exec.Command("helm", "template", chart, "--set", value).CombinedOutput()
 		if err == nil || !strings.Contains(string(output), want) {

@@ -43,8 +43,8 @@ func LastProxies(deployment metav1.Object) (p translate.Proxies) {
 
 func deploymentAnnotations(in Input) map[string]string {
 	all := annotations(in.Gateway, nil, false)
-	if proxies := in.Parameters.Proxies(); len(proxies.Trusted) > 0 {
-		text, _ := json.Marshal(proxies) // strings and a bool
+	text, _ := json.Marshal(in.Parameters.Proxies()) // strings, numbers and a bool
+	if string(text) != "{}" {
 		all[proxiesAnnotation] = string(text)
 	}
 	return all
@@ -84,14 +84,16 @@ func selector(gateway *gatewayv1.Gateway) map[string]string {
 	return map[string]string{Label: Name(gateway)}
 }
 
-// labels returns the Gateway's infrastructure labels, overridden by the controller's.
-func labels(gateway *gatewayv1.Gateway) map[string]string {
+// labels returns the Gateway's infrastructure labels, overridden by those from the parameters and then by the
+// controller's. If the parameter is locked, the Gateway cannot add to it either.
+func labels(gateway *gatewayv1.Gateway, fromParameters map[string]string, locked bool) map[string]string {
 	all := map[string]string{"app.kubernetes.io/name": "pyserve", "app.kubernetes.io/managed-by": "pyserve-gateway"}
-	if infrastructure := gateway.Spec.Infrastructure; infrastructure != nil {
+	if infrastructure := gateway.Spec.Infrastructure; infrastructure != nil && !locked {
 		for key, value := range infrastructure.Labels {
 			all[string(key)] = string(value)
 		}
 	}
+	maps.Copy(all, fromParameters)
 	all[Label] = Name(gateway)
 	all[gatewayv1.GatewayNameLabelKey] = labelValue(gateway.Name)
 	all[gatewayv1.GatewayClassNameLabelKey] = labelValue(string(gateway.Spec.GatewayClassName))
@@ -117,7 +119,7 @@ func annotations(gateway *gatewayv1.Gateway, fromParameters map[string]string, l
 // objectMeta does not set blockOwnerDeletion, which would need the permission to update a Gateway's finalizers.
 func objectMeta(gateway *gatewayv1.Gateway, name string, annotations map[string]string) metav1.ObjectMeta {
 	return metav1.ObjectMeta{
-		Name: name, Namespace: gateway.Namespace, Labels: labels(gateway), Annotations: annotations,
+		Name: name, Namespace: gateway.Namespace, Labels: labels(gateway, nil, false), Annotations: annotations,
 		OwnerReferences: []metav1.OwnerReference{{
 			APIVersion: gatewayv1.GroupVersion.String(), Kind: "Gateway", Name: gateway.Name, UID: gateway.UID,
 			Controller: new(true),

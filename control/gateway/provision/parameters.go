@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/utils/ptr"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 	strictjson "sigs.k8s.io/json"
 	"sigs.k8s.io/yaml"
@@ -48,11 +49,15 @@ type settings struct {
 		IPFamilyPolicy           corev1.IPFamilyPolicy               `json:"ipFamilyPolicy"`
 		LoadBalancerClass        string                              `json:"loadBalancerClass"`
 		LoadBalancerSourceRanges []string                            `json:"loadBalancerSourceRanges"`
+		NodePorts                map[int32]int32                     `json:"nodePorts"` // by listener port
 	} `json:"service"`
 	TrustedProxies            []string                          `json:"trustedProxies"`
 	ProxyProtocol             bool                              `json:"proxyProtocol"`
+	TLSOffloadedPorts         []int32                           `json:"tlsOffloadedPorts"`
 	AccessLog                 string                            `json:"accessLog"`
 	PreStopSeconds            int32                             `json:"preStopSeconds"`
+	DrainSeconds              *int32                            `json:"drainSeconds"` // nil for the nodes' default
+	PodLabels                 map[string]string                 `json:"podLabels"`
 	PodAnnotations            map[string]string                 `json:"podAnnotations"`
 	NodeSelector              map[string]string                 `json:"nodeSelector"`
 	Affinity                  *corev1.Affinity                  `json:"affinity"`
@@ -64,8 +69,17 @@ type settings struct {
 
 // Proxies returns the parameters that belong in the nodes' config.
 func (p *Parameters) Proxies() translate.Proxies {
-	return translate.Proxies{Trusted: p.TrustedProxies, Protocol: p.ProxyProtocol}
+	proxies := translate.Proxies{Trusted: p.TrustedProxies, Protocol: p.ProxyProtocol, OffloadedPorts: p.TLSOffloadedPorts}
+	if p.drainSeconds() != defaultDrainSeconds {
+		proxies.DrainSeconds = p.DrainSeconds
+	}
+	return proxies
 }
+
+// defaultDrainSeconds is the default of server.timeouts.drain.
+const defaultDrainSeconds = 20
+
+func (p *Parameters) drainSeconds() int32 { return ptr.Deref(p.DrainSeconds, defaultDrainSeconds) }
 
 // ConfigMaps returns a ConfigMap, or nil if it does not exist.
 type ConfigMaps func(namespace, name string) *corev1.ConfigMap

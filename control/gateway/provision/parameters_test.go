@@ -104,7 +104,12 @@ func TestInvalidParameters(t *testing.T) {
 		"locked: [image.repo]":              `locked: unknown key "image.repo"`,
 
 		"service: {loadBalancerSourceRanges: [10.0.0.1]}": `service.loadBalancerSourceRanges: invalid CIDR "10.0.0.1"`,
-		"resources: {requests: {memory: 1Gi}}":            "resources.requests.memory: 1Gi exceeds the limit of 512Mi",
+		"drainSeconds: -1":                             "drainSeconds must be 0 to 86400",
+		"tlsOffloadedPorts: [0]":                       "tlsOffloadedPorts must be at most 100 ports from 1 to 65535",
+		"service: {nodePorts: {80: 70000}}":            "service.nodePorts.80: ports must be 1 to 65535",
+		"service: {nodePorts: {80: 30080, 81: 30080}}": "service.nodePorts: 30080 is used twice",
+		"podLabels: {a/: b}":                           "podLabels.a/: name part must be non-empty",
+		"resources: {requests: {memory: 1Gi}}":         "resources.requests.memory: 1Gi exceeds the limit of 512Mi",
 		"resources: {limits: {example.com/gpu: 1}}": `resources.limits: "example.com/gpu" is not one of cpu, memory, ` +
 			"ephemeral-storage",
 		`resources: {limits: {cpu: "1e-999999999"}}`: `resources.limits.cpu: invalid quantity "1e-999999999"; ` +

@@ -16,8 +16,8 @@ import (
 	"github.com/pyserve/pyserve/control/gateway/translate"
 )
 
-// stopSeconds covers a node's default shutdown_delay (5 s) and drain (20 s).
-const stopSeconds = 30
+// stopSeconds covers a node's default shutdown_delay (5 s), and its exit after the drain.
+const stopSeconds = 10
 
 // Input is what a Gateway's objects depend on.
 type Input struct {
@@ -85,7 +85,7 @@ func pod(in Input) corev1.PodTemplateSpec {
 		AutomountServiceAccountToken: new(false),
 		// The variables of a Service named pyserve-... would be read as flags.
 		EnableServiceLinks:            new(false),
-		TerminationGracePeriodSeconds: new(int64(p.PreStopSeconds + stopSeconds)),
+		TerminationGracePeriodSeconds: new(int64(p.PreStopSeconds + p.drainSeconds() + stopSeconds)),
 		// The user is the image's, or the one that OpenShift assigns.
 		SecurityContext: &corev1.PodSecurityContext{
 			RunAsNonRoot:   new(true),
@@ -115,7 +115,10 @@ func pod(in Input) corev1.PodTemplateSpec {
 		spec.TopologySpreadConstraints = append(spec.TopologySpreadConstraints, constraint)
 	}
 	locked := slices.Contains(p.Locked, "podAnnotations")
-	meta := metav1.ObjectMeta{Labels: labels(in.Gateway), Annotations: annotations(in.Gateway, p.PodAnnotations, locked)}
+	meta := metav1.ObjectMeta{
+		Labels:      labels(in.Gateway, p.PodLabels, slices.Contains(p.Locked, "podLabels")),
+		Annotations: annotations(in.Gateway, p.PodAnnotations, locked),
+	}
 	meta.Annotations["pyserve.io/token-checksum"] = fmt.Sprintf("%.8x", sha256.Sum256(in.Token))
 	return corev1.PodTemplateSpec{ObjectMeta: meta, Spec: spec}
 }
@@ -181,6 +184,9 @@ func service(in Input) *corev1.Service {
 	// The API server rejects these fields for the other types.
 	if p.Type != corev1.ServiceTypeClusterIP {
 		spec.ExternalTrafficPolicy = p.ExternalTrafficPolicy
+		for i, port := range spec.Ports {
+			spec.Ports[i].NodePort = p.NodePorts[port.Port]
+		}
 	}
 	if p.Type == corev1.ServiceTypeLoadBalancer {
 		spec.LoadBalancerIP = requestedIP(in.Gateway)

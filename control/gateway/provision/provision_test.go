@@ -3,6 +3,7 @@ package provision
 import (
 	"flag"
 	"os"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -131,7 +132,7 @@ func TestNamesAreValidAndDistinct(t *testing.T) {
 	} {
 		gateway := newGateway(name)
 		problems := validation.IsDNS1035Label(Name(gateway))
-		for _, value := range labels(gateway) {
+		for _, value := range labels(gateway, nil, false) {
 			problems = append(problems, validation.IsValidLabelValue(value)...)
 		}
 		if len(problems) > 0 {
@@ -145,5 +146,42 @@ func TestNamesAreValidAndDistinct(t *testing.T) {
 	// A changed name would replace the load balancer of an existing Gateway.
 	if got, want := Name(newGateway("1.example")), "gw-1-example-pyserve-445355692b"; got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestFixedNodePorts(t *testing.T) {
+	for kind, want := range map[string]int32{"LoadBalancer": 30443, "NodePort": 30443, "ClusterIP": 0} {
+		ports := Build(input(t, "", "service: {type: "+kind+", nodePorts: {443: 30443, 22: 30022}}")).Service.Spec.Ports
+		if got := [2]int32{ports[0].NodePort, ports[1].NodePort}; got != [2]int32{0, want} {
+			t.Errorf("%s: the node ports of 80 and 443 are %v, want 0 and %d", kind, got, want)
+		}
+	}
+}
+
+func TestPodLabels(t *testing.T) {
+	const class = "podLabels: {team: edge, pyserve.io/gateway: other}"
+	for locked, wantOwn := range map[string]string{"[]": "yes", "[podLabels]": ""} {
+		in := input(t, class+"\nlocked: "+locked, "")
+		in.Gateway.Spec.Infrastructure.Labels = map[gatewayv1.LabelKey]gatewayv1.LabelValue{"team": "shop", "own": "yes"}
+		got := Build(in).Deployment.Spec.Template.Labels
+		for key, want := range map[string]string{"team": "edge", Label: Name(in.Gateway), "own": wantOwn} {
+			if got[key] != want {
+				t.Errorf("locked %s: label %s = %q, want %q", locked, key, got[key], want)
+			}
+		}
+	}
+}
+
+func TestGracePeriodFollowsTheDrain(t *testing.T) {
+	for text, want := range map[string]int64{"drainSeconds: null": 50, "drainSeconds: 0": 30, "drainSeconds: 300": 330} {
+		in := input(t, "", text)
+		deployment := Build(in).Deployment
+		if got := *deployment.Spec.Template.Spec.TerminationGracePeriodSeconds; got != want {
+			t.Errorf("%s: terminationGracePeriodSeconds = %d, want %d", text, got, want)
+		}
+		// It must outlast invalid parameters.
+		if got := LastProxies(deployment).DrainSeconds; !reflect.DeepEqual(got, in.Parameters.DrainSeconds) {
+			t.Errorf("%s: the Deployment records another drain time", text)
+		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
+	"k8s.io/apimachinery/pkg/util/validation"
 )
 
 // tagPattern matches a tag with an optional digest. Without a slash, a tag cannot turn the repository into a registry's
@@ -35,6 +36,8 @@ func (p *Parameters) validate() error {
 		return errors.New("replicas must be 0 to 1000, or null for an autoscaler")
 	case p.PreStopSeconds < 0 || p.PreStopSeconds > 600:
 		return errors.New("preStopSeconds must be 0 to 600")
+	case p.drainSeconds() < 0 || p.drainSeconds() > 86400:
+		return errors.New("drainSeconds must be 0 to 86400")
 	case p.ProxyProtocol && len(p.TrustedProxies) == 0:
 		return errors.New("proxyProtocol requires trustedProxies, the addresses of the load balancer")
 	case len(p.TrustedProxies) > maxTrustedProxies:
@@ -61,8 +64,42 @@ func (p *Parameters) validate() error {
 		oneOf("service.externalTrafficPolicy", p.Service.ExternalTrafficPolicy, "Local", "Cluster"),
 		oneOf("service.ipFamilyPolicy", p.Service.IPFamilyPolicy, "SingleStack", "PreferDualStack", "RequireDualStack"),
 		oneOf("accessLog", p.AccessLog, "none", "text", "json"),
+		p.validatePorts(),
+		p.validatePodLabels(),
 		p.parseResources(),
 	)
+}
+
+// validatePorts leaves the range of node ports to the API server, where it is configurable.
+func (p *Parameters) validatePorts() error {
+	const maxOffloadedPorts = 100
+	isInvalid := func(port int32) bool { return port < 1 || port > 65535 }
+	if len(p.TLSOffloadedPorts) > maxOffloadedPorts || slices.ContainsFunc(p.TLSOffloadedPorts, isInvalid) {
+		return fmt.Errorf("tlsOffloadedPorts must be at most %d ports from 1 to 65535", maxOffloadedPorts)
+	}
+
+	used := map[int32]bool{}
+	for _, port := range slices.Sorted(maps.Keys(p.Service.NodePorts)) {
+		nodePort := p.Service.NodePorts[port]
+		switch {
+		case isInvalid(port) || isInvalid(nodePort):
+			return fmt.Errorf("service.nodePorts.%d: ports must be 1 to 65535", port)
+		case used[nodePort]:
+			return fmt.Errorf("service.nodePorts: %d is used twice", nodePort)
+		}
+		used[nodePort] = true
+	}
+	return nil
+}
+
+func (p *Parameters) validatePodLabels() error {
+	for _, key := range slices.Sorted(maps.Keys(p.PodLabels)) {
+		problems := append(validation.IsQualifiedName(key), validation.IsValidLabelValue(p.PodLabels[key])...)
+		if len(problems) > 0 {
+			return fmt.Errorf("podLabels.%s: %s", key, problems[0])
+		}
+	}
+	return nil
 }
 
 func oneOf[T ~string](key string, value T, allowed ...string) error {

@@ -27,6 +27,9 @@ func (g *gateway) render(t *table, proxies Proxies) {
 		g.Ports = append(g.Ports, p.number)
 		if p.http != "" {
 			listener := mapping{"name": p.http, "port": p.number, "ssl": p.secure}
+			if p.offloaded {
+				listener["tls_offloaded"] = true
+			}
 			if proxies.Protocol {
 				listener["proxy_protocol"] = true
 			}

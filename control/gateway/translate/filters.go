@@ -165,7 +165,7 @@ func (r *redirect) keys(p *port) string {
 	scheme, number := "http", p.number
 	if r.Scheme != nil {
 		scheme, number = *r.Scheme, defaultPorts[*r.Scheme]
-	} else if p.secure {
+	} else if p.isHTTPS() {
 		scheme = "https"
 	}
 	to := scheme + "://" + string(ptr.Deref(r.Hostname, "{host}"))

@@ -104,7 +104,7 @@ func (f finding) warning(host string) *problem {
 // isUpgrade reports whether the requests are only redirected to HTTPS, where the hidden rule may get them.
 func (f finding) isUpgrade(p *port) bool {
 	r := f.by.action.redirect
-	return !p.secure && r != nil && ptr.Deref(r.Scheme, "") == "https" && f.hidden.action.redirect == nil
+	return !p.isHTTPS() && r != nil && ptr.Deref(r.Scheme, "") == "https" && f.hidden.action.redirect == nil
 }
 
 // hostKey is a comparable list of a host's routes, newest first. It is the cache key of their findings.

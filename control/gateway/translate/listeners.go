@@ -44,8 +44,9 @@ type port struct {
 	// nodes prefer any TCP route to HTTP routes.
 	aboveHTTPS map[string]bool
 	// http is the name of the config's listener for HTTP routes, or "" if the port serves none.
-	http   string
-	secure bool
+	http      string
+	secure    bool
+	offloaded bool // a load balancer terminates TLS
 }
 
 type listener struct {

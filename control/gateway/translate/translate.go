@@ -176,6 +176,7 @@ func (r *Result) addGateways(s *snapshot, objects *Objects) ([]*gateway, map[obj
 			g.addIngressSettings(s, settings)
 		}
 		g.findOverlaps()
+		g.markOffloaded(objects.Proxies[nameOf(g.Object)])
 	}
 	return gateways, parents
 }

@@ -21,5 +21,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- range $key, $value := .Values.nodes.image }}
 {{- if ne (toString $value) "" }}{{ $_ := set $image $key $value }}{{ end }}
 {{- end }}
-{{- set (deepCopy .Values.nodes) "image" $image | toYaml }}
+{{- $nodes := set (deepCopy .Values.nodes) "image" $image }}
+{{- /* A controller of 0.4.0 rejects these keys, so they are passed only if they are used. */}}
+{{- range list "podLabels" "tlsOffloadedPorts" }}{{ if not (get $nodes .) }}{{ $_ := unset $nodes . }}{{ end }}{{ end }}
+{{- with $nodes.service }}{{ if not .nodePorts }}{{ $_ := unset . "nodePorts" }}{{ end }}{{ end }}
+{{- if eq (toString $nodes.drainSeconds) "20" }}{{ $_ := unset $nodes "drainSeconds" }}{{ end }}
+{{- toYaml $nodes }}
 {{- end }}

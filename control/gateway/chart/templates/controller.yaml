@@ -14,6 +14,11 @@ spec:
   template:
     metadata:
       labels: {{- include "pyserve.labels" . | nindent 8 }}
+        {{- range $key, $value := $c.podLabels }}
+        {{- if not (hasKey (include "pyserve.labels" $ | fromYaml) $key) }}
+        {{ quote $key }}: {{ quote $value }}
+        {{- end }}
+        {{- end }}
       {{- with $c.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}

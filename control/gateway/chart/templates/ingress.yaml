@@ -1,4 +1,9 @@
 {{- if .Values.ingress.enabled }}
+{{- $nodes := deepCopy (.Values.ingress.nodes | default dict) }}
+{{- if .Values.ingress.tlsOffloaded }}
+{{- if .Values.ingress.defaultCertificate }}{{ fail "ingress.defaultCertificate has no effect with ingress.tlsOffloaded: remove one of them" }}{{ end }}
+{{- $_ := set $nodes "tlsOffloadedPorts" (list 443) }}
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: IngressClass
 metadata:
@@ -24,7 +29,10 @@ metadata:
   labels: {{- include "pyserve.labels" . | nindent 4 }}
 spec:
   gatewayClassName: pyserve
-  {{- if .Values.ingress.nodes }}
+  {{- with .Values.ingress.address }}
+  addresses: [{type: IPAddress, value: {{ quote . }}}]
+  {{- end }}
+  {{- if $nodes }}
   infrastructure:
     parametersRef: {group: "", kind: ConfigMap, name: pyserve-ingress}
   {{- end }}
@@ -35,18 +43,26 @@ spec:
       allowedRoutes: {namespaces: {{ toJson .Values.ingress.routeNamespaces }}}
     - name: https
       port: 443
-      protocol: HTTPS
+      protocol: {{ if .Values.ingress.tlsOffloaded }}HTTP{{ else }}HTTPS{{ end }}
       allowedRoutes: {namespaces: {{ toJson .Values.ingress.routeNamespaces }}}
+      {{- if not .Values.ingress.tlsOffloaded }}
       tls:
         mode: Terminate
         options: {pyserve.io/ingress-certificates: "true"}
         {{- with .Values.ingress.defaultCertificate }}
         certificateRefs: [{group: "", kind: Secret, name: {{ quote . }}}] # with the defaults, or Argo CD reports a difference
         {{- end }}
-{{- with .Values.ingress.nodes }}
+      {{- end }}
+    {{- range .Values.ingress.tcpListeners }}
+    - name: tcp-{{ int .port }}
+      port: {{ int .port }}
+      protocol: TCP
+      allowedRoutes: {namespaces: {{ toJson (.routeNamespaces | default $.Values.ingress.routeNamespaces) }}}
+    {{- end }}
+{{- with $nodes }}
 {{- /* The class's parameters may change the locks. */}}
 {{- range $key := ternary $.Values.nodes.locked list (empty $.Values.gatewayClass.parametersRef) }}
-{{- $value := $.Values.ingress.nodes }}
+{{- $value := $nodes }}
 {{- range splitList "." $key }}{{ $value = get ($value | default dict) . }}{{ end }}
 {{- if $value }}{{ fail (printf "ingress.nodes.%s is locked: set nodes.%[1]s, or remove it from nodes.locked" $key) }}{{ end }}
 {{- end }}
