@@ -80,14 +80,6 @@ var fieldEditsSection = section[headerDecoder, fieldEdits]{
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Add = r.fields(v, e, true) }},
 		{Name: "remove", Form: "list of names", Doc: "removes the named headers",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Remove = r.removed(v, e) }},
-		{Name: "remove_underscores", Since: 5, Form: "true or false", Default: "false",
-			Doc: "for requests: drops the client's headers whose names contain an underscore",
-			Read: func(r headerDecoder, v value, e *fieldEdits) {
-				e.RemoveUnderscores, _ = r.Bool(v)
-				if e.RemoveUnderscores && !e.request {
-					r.Errorf(v, "applies only to requests: move it under request_headers")
-				}
-			}},
 		{Name: "replace", Form: "mapping of names to `{regex: …, to: …}`",
 			Doc: "replaces the first match of an RE2 regex in each header with that name, before the other edits; " +
 				"`to` is a template that may reference groups by number or name",
@@ -95,10 +87,22 @@ var fieldEditsSection = section[headerDecoder, fieldEdits]{
 	},
 }
 
+var requestEditsSection = section[headerDecoder, fieldEdits]{
+	Form: fieldEditsSection.Form,
+	Keys: append(slices.Clone(fieldEditsSection.Keys), key[headerDecoder, fieldEdits]{
+		Name: "remove_underscores", Since: 5, Form: "true or false", Default: "false",
+		Doc:  "only in `request_headers`: drops the client's headers whose names contain an underscore",
+		Read: func(r headerDecoder, v value, e *fieldEdits) { e.RemoveUnderscores, _ = r.Bool(v) },
+	}),
+}
+
 // decode reads a request_headers or response_headers section. It returns nil if there are no edits.
 func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.FieldEdits, bool) {
-	edits := newFieldEdits(e, request)
-	if !fieldEditsSection.ReadValid(r, v, edits) {
+	edits, keys := newFieldEdits(e, request), &fieldEditsSection
+	if request {
+		keys = &requestEditsSection
+	}
+	if !keys.ReadValid(r, v, edits) {
 		return nil, false
 	}
 	for _, f := range edits.Set {

@@ -95,7 +95,7 @@ func TestInvalidListeners(t *testing.T) {
 	for _, c := range []struct{ server, want string }{
 		{"  http_port: 81\n" + route, "2: server.http_port: redirects to HTTPS, but TLS is disabled: enable it with ssl: " +
 			"{enabled: true}, or use server.port for plain HTTP"},
-		{"  https_port: 80\n" + route, "2: server.https_port: warning: has no effect: it applies only to http_port redirects and HTTP/3"},
+		{"  https_port: 80\n" + route, "2: server.https_port: warning: has no effect: it applies only to http_port, https.redirect and HTTP/3"},
 		{"  http3: true\n" + route,
 			"2: server.http3: HTTP/3 requires TLS on this listener: enable it with ssl: {enabled: true}, or remove http3"},
 		{"  listeners: [{name: x, port: 8000}]\n" + route,

@@ -47,17 +47,20 @@ func TestRedirectLoops(t *testing.T) {
 func TestRedirectLoopsBetweenListeners(t *testing.T) {
 	const end = "ssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}\n"
 	for route, want := range map[string]string{
-		"listeners: [http], redirect: {to: 'https://{host}{path}'}":                         "",
-		"listeners: [http], redirect: {to: 'http://{host}{path}'}":                          "creates a redirect loop",
-		"listeners: [main, http], redirect: {to: 'https://{host}{path}'}":                   "creates a redirect loop",
-		"redirect: {to: 'http://{host}{path}'}":                                             "creates a redirect loop",
-		"redirect: {to: 'http://{host}:8081{path}'}":                                        "",
-		"listeners: [main, internal], redirect: {to: 'http://{host}:8081{path}'}":           "creates a redirect loop",
-		"listeners: [internal], redirect: {to: '/x{path}'}":                                 "creates a redirect loop",
-		"redirect: {to: 'http://{host}:8082{path}'}":                                        "creates a redirect loop",
-		"redirect: {to: /x}}\n    - {path: /x, listeners: [main, second], host: a, port: 1": "",
-		"listeners: [main], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":         "",
-		"listeners: [internal], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":     "set match: exact",
+		"listeners: [http], redirect: {to: 'https://{host}{path}'}":                                                        "",
+		"listeners: [http], redirect: {to: 'http://{host}{path}'}":                                                         "creates a redirect loop",
+		"listeners: [main, http], redirect: {to: 'https://{host}{path}'}":                                                  "creates a redirect loop",
+		"redirect: {to: 'http://{host}{path}'}":                                                                            "creates a redirect loop",
+		"redirect: {to: 'http://{host}:8081{path}'}":                                                                       "",
+		"listeners: [main, internal], redirect: {to: 'http://{host}:8081{path}'}":                                          "creates a redirect loop",
+		"listeners: [internal], redirect: {to: '/x{path}'}":                                                                "creates a redirect loop",
+		"listeners: [main], redirect: {to: 'http://{host}:8081/'}}\n    - {listeners: [internal], https: {redirect: true}": "creates a redirect loop",
+		"path_regex: ^/, redirect: {to: '/x{path}'}":                                                                       "creates a redirect loop",
+		"path_regex: ^/$, redirect: {to: /x}}\n    - {host: a, port: 1":                                                    "",
+		"redirect: {to: 'http://{host}:8082{path}'}":                                                                       "creates a redirect loop",
+		"redirect: {to: /x}}\n    - {path: /x, listeners: [main, second], host: a, port: 1":                                "",
+		"listeners: [main], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":                                        "",
+		"listeners: [internal], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":                                    "set match: exact",
 	} {
 		document := "server:\n  port: 443\n  http_port: 80\n" +
 			"  listeners: [{name: internal, port: 8081}, {name: second, port: 8082, default: true}]\n" +

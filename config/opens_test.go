@@ -113,6 +113,9 @@ func TestOpeningsBesideOtherRoutes(t *testing.T) {
 		{shop + canary, shop + canary + "{name: new, path: /new, port: 2}", "(new: new route)"},
 		{identifies + api, api, "api: clients can set the header x-user"},
 		{api, "{name: api, port: 1}", "api: it matches more hosts or paths"},
+		{"{name: api, port: 1, path_regex: ^/a}", "{name: api, port: 1}", "api: condition on path_regex removed or changed"},
+		{identifies, strings.Replace(identifies, "url:", "insecure_skip_verify: true, url:", 1),
+			"app: auth no longer verifies the auth service's certificate"},
 	} {
 		before, _ := Parse([]byte("server: {reverse_proxy: ["+c.before+"]}"), nil)
 		after, _ := Parse([]byte("server: {reverse_proxy: ["+c.after+"]}"), nil)

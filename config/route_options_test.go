@@ -51,6 +51,7 @@ var optionExamples = map[string]string{
 	"compression":       "true",
 	"error_pages":       "{502: error.html}",
 	"security_headers":  "true",
+	"https":             "{redirect: true}",
 	"fault":             "{delay: 200ms, abort: 503, percent: 10}",
 
 	"send_proxy_protocol": "v2",
@@ -234,6 +235,9 @@ func TestEveryNewerOptionIsAConfigKey(t *testing.T) {
 		return true
 	})
 	for _, option := range model.NewerOptions() {
+		if strings.HasSuffix(option, "response_headers.remove_underscores") { // shares a message with request_headers
+			continue
+		}
 		key, _, _ := strings.Cut(option, ": ")
 		last := key[strings.LastIndex(key, ".")+1:]
 		ofRoute := keys["server.reverse_proxy."+key] ||

@@ -14,6 +14,8 @@ var hashes = map[string]string{
 		"a very much longer text to encrypt.  This one even stretches over morethan one line.",
 	"$5$abcdefghijklmnop$e6i.F1jYPUfza0PNuz.jMxUmobBd29mNZa0w9Y2noKC": "a long password with more " +
 		"than thirty-two characters",
+	"{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=":                                                    "secret",
+	"{SSHA}gVK8WC9YyFT1gMsQHTGCgT3sSv5zYWx0":                                               "secret",
 	"$apr1$abc$PZF73YJz5hJ9yyI.7OP.R.":                                                     "secret",
 	"$apr1$abcdefgh$qY1hyAYI49FYIFeM.mtvu.":                                                "a long password with more than sixteen",
 	"$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4": "password",
@@ -22,7 +24,8 @@ var hashes = map[string]string{
 func TestCheckPassword(t *testing.T) {
 	for hash, password := range hashes {
 		users, warnings, wrong := ParseUsers([]byte("ann:" + hash))
-		if wrong != nil || strings.HasPrefix(hash, "$apr1$") != (len(warnings) == 1) {
+		weak := strings.HasPrefix(hash, "$apr1$") || hash[0] == '{'
+		if wrong != nil || weak != (len(warnings) == 1) {
 			t.Fatalf("%s: %v, %v", hash, wrong, warnings)
 		}
 		if !users.Check("ann", password) {
@@ -65,7 +68,8 @@ func TestUnusableUsers(t *testing.T) {
 	for line, want := range map[string]error{
 		"ann:hunter2":          errPlain,
 		"ann:":                 errPlain,
-		"ann:{SHA}6hunter2=":   errWeakHash,
+		"ann:{SHA}6hunter2=":   errMalformed,
+		"ann:{PLAIN}hunter2":   errWeakHash,
 		"ann:$1$abc$hunter2":   errWeakHash,
 		"ann:$y$j9T$hunter2$x": errUnknownHash,
 		"ann:$2y$04$hunter2":   errMalformed,

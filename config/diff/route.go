@@ -61,7 +61,7 @@ func diffRoutes(old, new *model.Resources) (changes []Change) {
 				c.Details = append(c.Details, "note: no longer matches everything that it matched")
 			}
 		}
-		hiddenA, hiddenB, changed := hideSecrets(a.Route, b.Route, model.SentTexts, old.Secrets, new.Secrets)
+		hiddenA, hiddenB, changed := hideSecrets(a.Route, b.Route, routeTexts, old.Secrets, new.Secrets)
 		details := slices.Concat(routeDetails(hiddenA, hiddenB), changed, routePools(old, new, hiddenA, hiddenB))
 		details = append(details, mirrorDetails(old, new, a.Route, b.Route)...)
 		if moved[name] {
@@ -202,6 +202,16 @@ func timeoutDetails[T interface {
 		}
 	}
 	return details
+}
+
+// routeTexts is like [model.SentTexts], but includes the headers for an auth service. They cannot come
+// from files, but may be credentials.
+func routeTexts(r *resourcev1.Route) []model.SentText {
+	texts := model.SentTexts(r)
+	for _, f := range r.GetAuth().GetForward().GetHeaders() {
+		texts = append(texts, model.SentText{Key: "auth: forward headers " + f.Name, Text: &f.Value, Field: f.Name})
+	}
+	return texts
 }
 
 // hideSecrets redacts two versions of a route or pool and lists the secrets that changed. It also redacts credentials

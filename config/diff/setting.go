@@ -32,6 +32,7 @@ var defaults = map[string]string{
 	"Compression.algorithms": "[zstd, br, gzip]", "Compression.min_bytes": "1KiB",
 	"Cors.headers": `["*"]`, "Cors.max_age": "10m", "Cors.methods": `["*"]`,
 	"Fault.percent": "100", "Files.index": `"index.html"`, "Files.keep_previous": "1h",
+	"ForwardAuth.relay":             "true",
 	"HealthCheck.expected_statuses": `"200-399"`, "HealthCheck.interval": "5s", "HealthCheck.path": "/",
 	"HealthCheck.healthy_threshold": "2", "HealthCheck.timeout": "2s", "HealthCheck.unhealthy_threshold": "3",
 	"HealthCheck.ssl":       "inherited",
@@ -106,6 +107,10 @@ func (s *setting) translate(name string, m any) {
 		} else {
 			s.value = quote(strings.NewReplacer("[", "", "]", "", " ", "").Replace(s.value))
 		}
+	case "Https.redirect":
+		if s.isDefault {
+			s.value = "false"
+		}
 	case "JwtAuth.issuer":
 		if issuers := m.(*resourcev1.JwtAuth).GetIssuers(); len(issuers) > 0 {
 			*s = setting{key: s.key, value: list(quoteAll(issuers))}
@@ -129,6 +134,10 @@ func (s *setting) translate(name string, m any) {
 	case "RateLimit.key":
 		if header := m.(*resourcev1.RateLimit).GetHeader(); header != "" {
 			s.value = quote("header:" + header)
+		}
+	case "Sticky.path":
+		if s.isDefault {
+			s.value = "/"
 		}
 	case "Retries.statuses":
 		*s = setting{key: "on", value: list(retryConditions(m.(*resourcev1.Retries)))}

@@ -130,7 +130,12 @@ func (f *finder) follow(r *resourcev1.Route, at request) (_ request, ok bool) {
 			at.listener = model.ListenerName
 		}
 	}
-	return at, true
+	if schemeOf(f.listeners[at.listener]) == "http" {
+		if next, _ := f.Lookup(at.listener, at.host, at.path); f.config.Routes[next].GetHttps().GetRedirect() != 0 {
+			at.listener = f.listenerOf(&url.URL{Scheme: "https"})
+		}
+	}
+	return at, at.listener != ""
 }
 
 // namesHost reports whether a route with hosts serves a URL.

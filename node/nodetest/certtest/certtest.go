@@ -15,6 +15,7 @@ import (
 	"math/big"
 	"net"
 	"net/url"
+	"slices"
 	"testing"
 	"time"
 )
@@ -25,9 +26,10 @@ const lifetime = 90 * 24 * time.Hour
 // Authority is a certificate authority.
 type Authority struct {
 	// PEM is the CA certificate.
-	PEM  []byte
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
+	PEM   []byte
+	cert  *x509.Certificate
+	key   *ecdsa.PrivateKey
+	chain []byte // PEM of this CA and its issuers, without the root
 }
 
 // Pair is a certificate with its private key.
@@ -39,20 +41,37 @@ type Pair struct {
 // New creates a CA. New and Issue fail the test on error.
 func New(t testing.TB) *Authority {
 	t.Helper()
+	return newAuthority(t, "test authority", nil)
+}
+
+// Intermediate creates a CA that a has signed. The certificates that it issues include their chain.
+func (a *Authority) Intermediate(t testing.TB, name string) *Authority {
+	t.Helper()
+	made := newAuthority(t, name, a)
+	made.chain = slices.Concat(made.PEM, a.chain)
+	return made
+}
+
+// newAuthority creates a CA, which is self-signed if parent is nil.
+func newAuthority(t testing.TB, name string, parent *Authority) *Authority {
+	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
 		SerialNumber:          serial(t),
-		Subject:               pkix.Name{CommonName: "test authority"},
+		Subject:               pkix.Name{CommonName: name},
 		NotBefore:             time.Now().Add(-24 * time.Hour),
 		NotAfter:              time.Now().Add(2 * lifetime),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if parent == nil {
+		parent = &Authority{cert: template, key: key}
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, parent.cert, key.Public(), parent.key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,7 +144,7 @@ func (a *Authority) issue(t testing.TB, key crypto.Signer, end time.Time, names 
 		t.Fatal(err)
 	}
 	pair := Pair{
-		ChainPEM: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
+		ChainPEM: append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), a.chain...),
 		KeyPEM:   pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}),
 	}
 	if pair.TLS, err = tls.X509KeyPair(pair.ChainPEM, pair.KeyPEM); err != nil {
