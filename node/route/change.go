@@ -18,9 +18,9 @@ type Change[T any] struct {
 // Change returns a copy of t with the changes applied; their order does not matter. It copies only flat arrays,
 // so it is cheap even for large tables.
 //
-// ok is false if the caller must use Compile instead: when regexes are added, removed or reordered, a changed
-// rule has a priority, removed rules make up most of the table, or a change's Old rule is not in the table. A
-// non-nil error is a *RuleError whose Index is an index into changes. step is called for each change.
+// ok is false if the caller must use Compile instead: when removed rules make up most of the table, or a change's
+// Old rule is not in the table. A non-nil error is a *RuleError whose Index is an index into changes. step is
+// called for each change.
 func (t *Table[T]) Change(changes []Change[T], step func()) (next *Table[T], ok bool, err error) {
 	c := updater[T]{Table: *t}
 	c.values = slices.Clone(t.values)
@@ -41,6 +41,9 @@ func (t *Table[T]) Change(changes []Change[T], step func()) (next *Table[T], ok 
 			return nil, true, err
 		}
 	}
+	for host := range c.owned {
+		c.rulesOf(host).sortRegexes()
+	}
 	c.measureWildcards()
 	return &c.Table, true, nil
 }
@@ -48,20 +51,35 @@ func (t *Table[T]) Change(changes []Change[T], step func()) (next *Table[T], ok 
 // updater is the table under construction in Change.
 type updater[T any] struct {
 	Table[T]
-	copied bool // copyShared was called
+	owned map[string]bool // the hosts whose rules the old table does not share; nil until copyShared
 	ruleSet
 }
 
-// copyShared clones the data shared with the old table. Call it before modifying anything other than rule
-// values.
-func (c *updater[T]) copyShared() {
-	if c.copied {
-		return
+// copyShared clones the data that the old table shares and that adding or removing r modifies.
+func (c *updater[T]) copyShared(r *Rule[T]) {
+	if c.owned == nil {
+		c.owned, c.numbers = map[string]bool{}, map[ruleKey]int32{}
+		c.free, c.paths = slices.Clone(c.free), c.paths.clone()
+		c.groups = slices.Clone(c.groups)
+		c.hosts, c.wildcards = maps.Clone(c.hosts), maps.Clone(c.wildcards)
 	}
-	c.copied = true
-	c.free, c.paths = slices.Clone(c.free), c.paths.clone()
-	c.groups = slices.Clone(c.groups)
-	c.hosts, c.wildcards = maps.Clone(c.hosts), maps.Clone(c.wildcards)
+
+	for _, host := range r.hostsOrAll() {
+		host = string(CanonicalHost(nil, []byte(host)))
+		if c.owned[host] {
+			continue
+		}
+		c.owned[host] = true
+		rules := c.rulesOf(host)
+		rules.levels = slices.Clone(rules.levels)
+		for priority, l := range rules.eachLevel {
+			l.regexes = slices.Clone(l.regexes)
+			for _, one := range l.regexes {
+				c.numbers[ruleKey{host, one.expression.String(), one.conditions.String(), priority}] = one.rule
+			}
+		}
+		c.setRules(host, rules)
+	}
 }
 
 // replacesRule reports whether the change affects more than the rule's value.
@@ -75,15 +93,9 @@ func isRegex[T any](r *Rule[T]) bool {
 	return r != nil && r.Match == resourcev1.PathMatch_PATH_MATCH_REGEX
 }
 
-func hasPriority[T any](r *Rule[T]) bool { return r != nil && r.Conditions.Priority != 0 }
-
 // removeOld removes change.Old from the table, or updates it in place if only its value changes. It returns
-// false if the change requires a full Compile.
+// false if the table lacks that rule.
 func (c *updater[T]) removeOld(change *Change[T]) bool {
-	moves := change.replacesRule()
-	if hasPriority(change.Old) || hasPriority(change.New) || moves && (isRegex(change.Old) || isRegex(change.New)) {
-		return false
-	}
 	if change.Old == nil {
 		return true
 	}
@@ -91,55 +103,36 @@ func (c *updater[T]) removeOld(change *Change[T]) bool {
 	switch {
 	case number < 0:
 		return false
-	case !moves:
+	case !change.replacesRule():
 		c.values[number] = change.New.Value
 		return true
 	}
-	c.copyShared()
+	c.copyShared(change.Old)
 	var none T
 	c.values[number] = none
 	c.free = append(c.free, number)
 	c.removed++
-	return c.removeFromTrees(change.Old, number)
+	return c.removeFromHosts(change.Old, number)
 }
 
 // numberOf returns the index of rule r, or -1 if r is not in the table.
 func (c *updater[T]) numberOf(r *Rule[T]) int32 {
-	host := ""
-	if len(r.Hosts) > 0 {
-		host = string(CanonicalHost(nil, []byte(r.Hosts[0])))
-	}
+	host := string(CanonicalHost(nil, []byte(r.hostsOrAll()[0])))
 	if isRegex(r) {
-		return c.regexNumber(ruleKey{host, r.Path, r.Conditions.String()})
-	}
-	at := c.findSlot(c.rulesOf(host), r)
-	if at == nil {
+		c.copyShared(r)
+		if number, ok := c.numbers[r.keyOn(host)]; ok {
+			return number
+		}
 		return -1
 	}
-	return c.ruleWith(*at, r.Conditions.String())
-}
 
-func (c *updater[T]) regexNumber(at ruleKey) int32 {
-	if c.numbers == nil {
-		c.numbers = make(map[ruleKey]int32)
-		c.indexRegexes("", c.anyHost)
-		for host, class := range c.hosts {
-			c.indexRegexes(host, class)
+	rules := c.rulesOf(host)
+	for priority, l := range rules.eachLevel {
+		if at := c.findSlot(*l, r); at != nil && priority == r.Conditions.Priority {
+			return c.ruleWith(*at, r.conditionsText())
 		}
-		for end, class := range c.wildcards {
-			c.indexRegexes("*."+end, class)
-		}
-	}
-	if number, ok := c.numbers[at]; ok {
-		return number
 	}
 	return -1
-}
-
-func (c *updater[T]) indexRegexes(host string, of hostRules) {
-	for _, r := range of.regexes {
-		c.numbers[ruleKey{host, r.expression.String(), r.conditions.String()}] = r.rule
-	}
 }
 
 // findSlot returns the slot for r in the tree of c, or nil.
@@ -159,9 +152,15 @@ func (t *Table[T]) findSlot(c hostRules, r *Rule[T]) *slot {
 	return r.slotIn(&t.paths.nodes[number])
 }
 
-// removeFromTrees removes a rule from the trees of all its hosts.
-func (c *updater[T]) removeFromTrees(r *Rule[T], number int32) (ok bool) {
-	err := c.forEachHost(r, func(_ string, of *hostRules) bool {
+// removeFromHosts removes a rule from all its hosts.
+func (c *updater[T]) removeFromHosts(r *Rule[T], number int32) (ok bool) {
+	err := c.forEachHost(r, func(host string, of *hostRules) bool {
+		if isRegex(r) {
+			before := len(of.regexes)
+			of.regexes = slices.DeleteFunc(of.regexes, func(one regex) bool { return one.rule == number })
+			delete(c.numbers, r.keyOn(host))
+			return len(of.regexes) < before
+		}
 		at := c.findSlot(*of, r)
 		if at == nil || !c.remove(at, number) {
 			return false
@@ -169,6 +168,9 @@ func (c *updater[T]) removeFromTrees(r *Rule[T], number int32) (ok bool) {
 		of.count--
 		return true
 	})
+	if isRegex(r) {
+		c.budget -= regexBudget
+	}
 	return err == nil
 }
 
@@ -178,7 +180,7 @@ func (c *updater[T]) insertNew(change *Change[T]) *RuleError {
 	if change.New == nil || !change.replacesRule() {
 		return nil
 	}
-	c.copyShared()
+	c.copyShared(change.New)
 	if len(c.free) == 0 {
 		c.free = append(c.free, int32(len(c.values)))
 		c.values = append(c.values, change.New.Value)

@@ -71,12 +71,10 @@ func TestChangedTableEqualsACompiledOne(t *testing.T) {
 		table := mustCompile(t, rules)
 		for range 4 {
 			next := someRules(t)
-			if rapid.Bool().Draw(t, "expressions stay") { // otherwise few updates would be incremental
-				next = slices.DeleteFunc(next, func(r Rule[string]) bool { return isRegex(&r) })
-				for _, r := range rules {
-					if isRegex(&r) {
-						next = append(next, r)
-					}
+			for _, r := range rules { // otherwise most rules are removed, and few updates are incremental
+				conflicts := func(other Rule[string]) bool { return other.Match == r.Match && other.Path == r.Path }
+				if rapid.IntRange(0, 3).Draw(t, "kept") > 0 && !slices.ContainsFunc(next, conflicts) {
+					next = append(next, r)
 				}
 			}
 			for i := range next {
@@ -133,14 +131,10 @@ func TestChangeRejectsWhatCompileRejects(t *testing.T) {
 
 func TestUnsupportedChangesReturnNotOK(t *testing.T) {
 	table := compile(t, rule(prefix, "/a"), rule(prefix, "/b"), rule(expr, "x"), rule(expr, "y", "h"))
-	x, y, later := rule(expr, "x"), rule(expr, "y", "h"), rule(expr, "x")
-	later.Order = 7
-	a, lost, another := rule(prefix, "/a"), rule(prefix, "/lost"), rule(prefix, "/a", "h")
+	x, y := rule(expr, "x"), rule(expr, "y", "h")
+	lost, another, lostRegex := rule(prefix, "/lost"), rule(prefix, "/a", "h"), rule(expr, "y")
 	for name, change := range map[string]Change[string]{
-		"an expression comes":       {New: &x},
-		"an expression goes":        {Old: &y},
-		"an expression moves":       {Old: &x, New: &later},
-		"a prefix in its place":     {Old: &x, New: &a},
+		"a regex of another host": {Old: &lostRegex},
 		"an expression that is not": {Old: &lost, New: &x},
 		"a rule that is not":        {Old: &lost},
 		"a rule of another host":    {Old: &another},
@@ -178,6 +172,34 @@ func TestTableIsRecompiledAfterManyRemovals(t *testing.T) {
 	}
 	if changes < 2 {
 		t.Error("it is worn from the first")
+	}
+}
+
+func TestRegexesAndPrioritiesChangeIncrementally(t *testing.T) {
+	first, second, fallback := rule(expr, "x", "h"), rule(expr, "xy", "h"), rule(prefix, "/", "h")
+	first.Order, second.Order, fallback.Conditions.Priority = 2, 1, -1
+	table := compile(t, first, rule(prefix, "/a"), rule(prefix, "/b"), rule(prefix, "/c"), rule(prefix, "/d"))
+	for i, step := range []struct {
+		change Change[string]
+		want   string
+	}{
+		{Change[string]{New: &second}, second.Value},
+		{Change[string]{New: &fallback}, second.Value},
+		{Change[string]{Old: &second}, first.Value},
+		{Change[string]{Old: &first}, fallback.Value},
+		{Change[string]{Old: &fallback}, ""},
+	} {
+		next, ok, err := table.Change([]Change[string]{step.change}, func() {})
+		if !ok || err != nil {
+			t.Fatalf("step %d: ok = %v, error %v; want an incremental change", i, ok, err)
+		}
+		table = next
+		if got, _, _ := table.Lookup([]byte("h"), []byte("/xy"), nil); got != step.want {
+			t.Errorf("step %d: got %q, want %q", i, got, step.want)
+		}
+	}
+	if table.HasHost([]byte("h")) {
+		t.Error("the table still has the host")
 	}
 }
 

@@ -12,10 +12,10 @@ type level struct {
 	hostRules
 }
 
-// byPriority returns the indexes of rules, highest priority first, and whether any priority is nonzero.
-// Compile adds rules in this order, so that levels are only ever appended.
-func byPriority[T any](rules []Rule[T]) (order []int32, prioritized bool) {
-	order = make([]int32, len(rules))
+// byPriority returns the indexes of rules, highest priority first. Compile adds rules in this order, so that
+// it never moves a level.
+func byPriority[T any](rules []Rule[T]) []int32 {
+	order, prioritized := make([]int32, len(rules)), false
 	for i := range rules {
 		order[i] = int32(i)
 		prioritized = prioritized || rules[i].Conditions.Priority != 0
@@ -25,19 +25,21 @@ func byPriority[T any](rules []Rule[T]) (order []int32, prioritized bool) {
 			return cmp.Compare(rules[b].Conditions.Priority, rules[a].Conditions.Priority)
 		})
 	}
-	return order, prioritized
+	return order
 }
 
-// levelFor returns the rules with the given priority. Nonzero priorities must be requested in non-increasing
-// order.
+// levelFor returns the rules with the given priority, and adds their level if it is missing.
 func (c *hostRules) levelFor(priority int32) *hostRules {
 	if priority == 0 {
 		return c
 	}
-	if len(c.levels) == 0 || c.levels[len(c.levels)-1].priority != priority {
-		c.levels = append(c.levels, level{priority: priority})
+	i, found := slices.BinarySearchFunc(c.levels, priority, func(l level, priority int32) int {
+		return cmp.Compare(priority, l.priority)
+	})
+	if !found {
+		c.levels = slices.Insert(c.levels, i, level{priority: priority})
 	}
-	return &c.levels[len(c.levels)-1].hostRules
+	return &c.levels[i].hostRules
 }
 
 // eachLevel yields the host's rules by priority, highest first.

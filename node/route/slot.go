@@ -134,15 +134,15 @@ func (c hostRules) sortRegexes() {
 	if len(c.regexes) < 2 {
 		return
 	}
-	first := make(map[*regexp.Regexp]uint32, len(c.regexes))
+	first := make(map[string]uint32, len(c.regexes))
 	for _, r := range c.regexes {
-		if order, ok := first[r.expression]; !ok || r.order < order {
-			first[r.expression] = r.order
+		if order, ok := first[r.expression.String()]; !ok || r.order < order {
+			first[r.expression.String()] = r.order
 		}
 	}
 	slices.SortStableFunc(c.regexes, func(a, b regex) int {
-		return cmp.Or(cmp.Compare(first[a.expression], first[b.expression]), cmp.Compare(a.expression.String(), b.expression.String()),
-			a.conditions.compare(b.conditions))
+		x, y := a.expression.String(), b.expression.String()
+		return cmp.Or(cmp.Compare(first[x], first[y]), cmp.Compare(x, y), a.conditions.compare(b.conditions))
 	})
 }
 

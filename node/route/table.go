@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
@@ -57,7 +58,7 @@ type Table[T any] struct {
 	removed int
 	// Number of bytes that one lookup may compare.
 	budget int
-	// prioritized is set if any rule has a nonzero priority.
+	// prioritized is set once a rule has a nonzero priority.
 	prioritized bool
 }
 
@@ -86,16 +87,11 @@ func Compile[T any](rules []Rule[T], step func()) (*Table[T], error) {
 		budget:    baseBudget,
 	}
 	e := ruleSet{numbers: make(map[ruleKey]int32)}
-	var order []int32
-	order, t.prioritized = byPriority(rules)
-	for _, i := range order {
+	for _, i := range byPriority(rules) {
 		t.values[i] = rules[i].Value
 		if err := t.add(i, &rules[i], &e); err != nil {
 			err.Index = int(i)
 			return nil, err
-		}
-		if isRegex(&rules[i]) {
-			t.budget += regexBudget
 		}
 		step()
 	}
@@ -118,7 +114,22 @@ func (t *Table[T]) measureWildcards() {
 
 // ruleKey identifies a regex rule, for duplicate detection. Duplicates of non-regex rules are detected by the
 // path tree.
-type ruleKey struct{ host, path, conditions string }
+type ruleKey struct {
+	host, path, conditions string
+	priority               int32
+}
+
+func (r *Rule[T]) keyOn(host string) ruleKey {
+	return ruleKey{host, r.Path, r.conditionsText(), r.Conditions.Priority}
+}
+
+// conditionsText returns the text of the rule's compiled conditions, which are nil if it has only a priority.
+func (r *Rule[T]) conditionsText() string {
+	if r.Conditions.Count() == 0 && r.Conditions.Order == 0 {
+		return ""
+	}
+	return r.Conditions.String()
+}
 
 // ruleSet holds the regexes and regex rules added so far.
 type ruleSet struct {
@@ -145,8 +156,9 @@ func (t *Table[T]) add(rule int32, r *Rule[T], e *ruleSet) *RuleError {
 		if err != nil {
 			return &RuleError{Field: "path", Reason: err.Error()}
 		}
+		t.budget += regexBudget
 		enter = func(host string, c *hostRules) bool {
-			at := ruleKey{host, r.Path, r.Conditions.String()}
+			at := r.keyOn(host)
 			if _, taken := e.numbers[at]; taken {
 				return false
 			}
@@ -161,27 +173,35 @@ func (t *Table[T]) add(rule int32, r *Rule[T], e *ruleSet) *RuleError {
 	default:
 		return &RuleError{Field: "match", Reason: fmt.Sprintf("invalid value %v: must be prefix, exact or regex", r.Match)}
 	}
+	t.prioritized = t.prioritized || r.Conditions.Priority != 0
 	return t.forEachHost(r, enter)
 }
 
 // everyHost is the host list of a rule without hosts.
 var everyHost = []string{""}
 
+func (r *Rule[T]) hostsOrAll() []string {
+	if len(r.Hosts) == 0 {
+		return everyHost
+	}
+	return r.Hosts
+}
+
 // forEachHost calls enter with the rules of each host of r. enter returns false for a duplicate.
 func (t *Table[T]) forEachHost(r *Rule[T], enter func(host string, c *hostRules) bool) *RuleError {
-	hosts := r.Hosts
-	if len(hosts) == 0 {
-		hosts = everyHost
-	}
-	for _, host := range hosts {
+	for _, host := range r.hostsOrAll() {
 		key := string(CanonicalHost(nil, []byte(host)))
 		if host != "" && !validHost(key) {
 			return &RuleError{Field: "hosts", Reason: fmt.Sprintf("invalid host name or wildcard %q", host)}
 		}
 		c := t.rulesOf(key)
-		if !enter(key, c.levelFor(r.Conditions.Priority)) {
+		rules := c.levelFor(r.Conditions.Priority)
+		if !enter(key, rules) {
 			return &RuleError{Field: "path",
 				Reason: fmt.Sprintf("duplicate path %q with the same host, match and conditions", r.Path)}
+		}
+		if rules.empty() {
+			c.levels = slices.DeleteFunc(c.levels, level.empty)
 		}
 		t.setRules(key, c)
 	}
