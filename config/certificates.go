@@ -40,13 +40,25 @@ var certificateSection = section[sslDecoder, certificateFiles]{
 		{Name: "hosts", Since: 4, Form: "list of hosts",
 			Doc: "serves the certificate for exactly these server names, regardless of its own; " +
 				"`\"*.example.com\"` matches any subdomain",
-			Read: func(r sslDecoder, v value, c *certificateFiles) { c.hosts.Take(v, matchDecoder{r.Reader}.serverNames) }},
+			Read: func(r sslDecoder, v value, c *certificateFiles) { c.hosts.Take(v, r.certificateHosts) }},
 		{Name: "listeners", Since: 4, Form: "list of names",
 			Doc: "serves the certificate only on these listeners; without `hosts`, for every server name",
 			Read: func(r sslDecoder, v value, c *certificateFiles) {
 				c.listeners.Take(v, matchDecoder{r.Reader}.routeListeners)
 			}},
 	},
+}
+
+// MaxCertificateHosts limits the hosts of an item of ssl.certificates. It exceeds the limit of a route, because a
+// connection serves only the hosts of one item.
+const MaxCertificateHosts = 20_000
+
+func (r sslDecoder) certificateHosts(v value) ([]string, bool) {
+	hosts, ok := matchDecoder{r.Reader}.serverNamesUpTo(v, MaxCertificateHosts)
+	if len(hosts) > maxHosts {
+		r.Uses(5, "a certificate with more than 200 hosts")
+	}
+	return hosts, ok
 }
 
 // maxCertificates limits ssl.certificates, because nodes keep them all in memory.

@@ -203,7 +203,9 @@ func (r matchDecoder) match(v value) (string, bool) {
 }
 
 // hostPatterns reads a list of hosts and sorts it, since the order is insignificant.
-func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
+func (r matchDecoder) hostPatterns(v value) ([]string, bool) { return r.hostPatternsUpTo(v, maxHosts) }
+
+func (r matchDecoder) hostPatternsUpTo(v value, limit int) ([]string, bool) {
 	before := r.ErrorCount()
 	every := false
 	var hosts []string
@@ -215,8 +217,8 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 		host, ok := r.HostPattern(item)
 		switch {
 		case !ok:
-		case len(hosts) == maxHosts:
-			r.Errorf(item, "too many hosts (limit %d): use a wildcard, or split the route", maxHosts)
+		case len(hosts) == limit:
+			r.Errorf(item, "too many hosts (limit %d): use a wildcard, or split the route", limit)
 		case slices.Contains(hosts, host):
 			r.Warnf(item, "%s is listed twice", quote(host))
 		default:

@@ -183,8 +183,10 @@ func (r tcpDecoder) listen(v value) (at listenAddress, ok bool) {
 	return at, err == nil
 }
 
-func (r matchDecoder) serverNames(v value) ([]string, bool) {
-	names, ok := r.hostPatterns(v)
+func (r matchDecoder) serverNames(v value) ([]string, bool) { return r.serverNamesUpTo(v, maxHosts) }
+
+func (r matchDecoder) serverNamesUpTo(v value, limit int) ([]string, bool) {
+	names, ok := r.hostPatternsUpTo(v, limit)
 	for _, name := range names {
 		if strings.Trim(name, "0123456789.") == "" || strings.Contains(name, ":") {
 			r.Errorf(v, "%s is an IP address, which clients do not send as a server name: use a host name", quote(name))
