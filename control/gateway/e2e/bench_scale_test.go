@@ -24,19 +24,19 @@ import (
 
 const routesPerTenant = 100
 
-func benchTenants() (namespaces []string) {
-	for i := range max(1, *benchRoutes/routesPerTenant) {
+func benchTenants(routes int) (namespaces []string) {
+	for i := range max(1, routes/routesPerTenant) {
 		namespaces = append(namespaces, fmt.Sprint("tenant-", i))
 	}
 	return namespaces
 }
 
-func (g *gatewayBench) createTenants(b *testing.B) {
-	for _, tenant := range benchTenants() {
+func (g *gatewayBench) createTenants(b *testing.B, routes int) {
+	for _, tenant := range benchTenants(routes) {
 		g.Apply(b, tenant, "---\n{apiVersion: v1, kind: Namespace, metadata: {name: "+tenant+"}}"+lab.Backend("blue", lab.AppImage, 1))
 	}
 	g.Apply(b, "tenant-0", lab.Backend("green", lab.AppImage, 1))
-	for _, tenant := range benchTenants() {
+	for _, tenant := range benchTenants(routes) {
 		g.AwaitRollout(b, tenant, "blue")
 	}
 	g.AwaitRollout(b, "tenant-0", "green")
@@ -51,7 +51,7 @@ func (g *gatewayBench) scale(b *testing.B) {
 	g.countLoss(b, rowScaleLost, g.request("steady"), func() {
 		g.createRoutes(b)
 		prober := g.prober(b)
-		for _, tenant := range benchTenants() {
+		for _, tenant := range benchTenants(*benchRoutes) {
 			for i := range routesPerTenant {
 				for _, address := range prober.addresses {
 					request := lab.Request{URL: "http://" + address, Host: fmt.Sprint(tenant, "-", i, ".example")}
@@ -87,7 +87,7 @@ func (g *gatewayBench) scale(b *testing.B) {
 
 // createRoutes creates the tenants' routes, and waits until they are accepted.
 func (g *gatewayBench) createRoutes(b *testing.B) {
-	began, tenants := time.Now(), benchTenants()
+	began, tenants := time.Now(), benchTenants(*benchRoutes)
 	var group errgroup.Group
 	group.SetLimit(4)
 	for _, tenant := range tenants {

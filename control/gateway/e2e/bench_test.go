@@ -16,7 +16,7 @@ import (
 
 var (
 	benchGateway  = flag.String("gateway", "pyserve", "the gateway to measure: pyserve or traefik")
-	benchRows     = flag.String("rows", "new-route,updates,failures,scale", "the groups of rows to measure")
+	benchRows     = flag.String("rows", "new-route,updates,failures,scale", "the groups of rows to measure, or ingresses alone")
 	benchRoutes   = flag.Int("routes", 5000, "the number of routes in the group scale, 100 per namespace")
 	benchOutage   = flag.Duration("outage", time.Minute, "how long the API server is stopped")
 	benchMarkdown = flag.String("markdown", "", "a Markdown table to create, or to add this gateway's column to")
@@ -64,6 +64,15 @@ type gatewayBench struct {
 func BenchmarkGateway(b *testing.B) {
 	l := lab.Connect(b)
 	g := &gatewayBench{Lab: l, namespace: l.Namespace(b), cells: map[benchRow]string{}}
+	if *benchGateway != "pyserve" && *benchGateway != "traefik" {
+		b.Fatalf("-gateway: unknown gateway %q", *benchGateway)
+	}
+	if *benchRows == "ingresses" {
+		g.ingresses(b)
+		g.addColumn(b, ingressTable())
+		return
+	}
+
 	groups := map[string]func(*testing.B){"new-route": g.newRoute, "updates": g.updates, "failures": g.failures, "scale": g.scale}
 	rows := strings.Split(*benchRows, ",")
 	for _, row := range rows {
@@ -71,23 +80,16 @@ func BenchmarkGateway(b *testing.B) {
 			b.Fatalf("-rows: unknown group %q", row)
 		}
 	}
-	switch *benchGateway {
-	case "pyserve":
+	if *benchGateway == "pyserve" {
 		l.InstallChart(b, "--set", "ingress.enabled=false")
 		g.nodes = "gateway.networking.k8s.io/gateway-name=bench"
-	case "traefik":
-		manifests, err := os.ReadFile("testdata/traefik.yaml")
-		if err != nil {
-			b.Fatal(err)
-		}
-		l.Apply(b, g.namespace, strings.ReplaceAll(string(manifests), "NAMESPACE", g.namespace))
-		g.nodes = "app=traefik"
+	} else {
+		const address = "--providers.kubernetesGateway.statusAddress.service"
+		g.installTraefik(b, address+".name=traefik", address+".namespace="+g.namespace)
 		rows = slices.DeleteFunc(rows, func(row string) bool { return row == "failures" }) // it has no separate controller
-	default:
-		b.Fatalf("-gateway: unknown gateway %q", *benchGateway)
 	}
 	if slices.Contains(rows, "scale") {
-		g.createTenants(b) // now, because Kubernetes' controllers take up to a minute to recover from the outage
+		g.createTenants(b, *benchRoutes) // now, because Kubernetes' controllers take up to a minute to recover from the outage
 	}
 	secret, _ := lab.TLSSecret(b, "bench", "steady.example")
 	l.Apply(b, g.namespace, secret+lab.Backend("steady", lab.AppImage, 2)+benchRoute("steady", "steady")+`
@@ -107,9 +109,18 @@ spec:
 	for _, row := range rows {
 		b.Run(row, groups[row])
 	}
-	if *benchMarkdown != "" {
-		g.addColumn(b)
+	g.addColumn(b, benchTable)
+}
+
+// installTraefik installs Traefik with the arguments for a provider.
+func (g *gatewayBench) installTraefik(b *testing.B, args ...string) {
+	manifests, err := os.ReadFile("testdata/traefik.yaml")
+	if err != nil {
+		b.Fatal(err)
 	}
+	values := strings.NewReplacer("NAMESPACE", g.namespace, "PROVIDER", strings.Join(args, "\n            - "))
+	g.Apply(b, g.namespace, values.Replace(string(manifests)))
+	g.nodes = "app=traefik"
 }
 
 func benchRoute(name, backend string) string {
@@ -161,11 +172,12 @@ func (g *gatewayBench) recordDelays(b *testing.B, row benchRow, delays []time.Du
 type nodeProber struct {
 	addresses    []string
 	client       *http.Client
+	scheme       string
 	serverErrors int // 5xx responses
 }
 
 func (g *gatewayBench) prober(b *testing.B) *nodeProber {
-	p := &nodeProber{client: lab.Request{}.Client(true)}
+	p := &nodeProber{client: lab.Request{}.Client(true), scheme: "http"}
 	b.Cleanup(p.client.CloseIdleConnections)
 	for _, pod := range g.Pods(b, g.namespace, g.nodes) {
 		p.addresses = append(p.addresses, pod.Status.PodIP)
@@ -175,6 +187,10 @@ func (g *gatewayBench) prober(b *testing.B) *nodeProber {
 
 // timeChange returns the time from the start of change until all nodes send a route's requests to the backend.
 func (p *nodeProber) timeChange(b *testing.B, route, backend string, change func()) (delay time.Duration) {
+	client := p.client
+	if p.scheme == "https" { // a connection keeps its certificate
+		client = lab.Request{Host: route + ".example"}.Client(false)
+	}
 	began, pending := time.Now(), slices.Clone(p.addresses)
 	var probing sync.WaitGroup
 	defer probing.Wait()
@@ -182,11 +198,12 @@ func (p *nodeProber) timeChange(b *testing.B, route, backend string, change func
 		for ; len(pending) > 0 && delay < 2*time.Minute; delay = time.Since(began) {
 			time.Sleep(max(time.Millisecond, delay/100))
 			pending = slices.DeleteFunc(pending, func(address string) bool {
-				response, _ := lab.Request{URL: "http://" + address, Host: route + ".example"}.Send(p.client)
+				response, _ := lab.Request{URL: p.scheme + "://" + address, Host: route + ".example"}.Send(client)
 				if response.Status >= http.StatusInternalServerError {
 					p.serverErrors++
 				}
-				return response.Status == http.StatusOK && strings.HasPrefix(response.Body, backend)
+				return response.Status == http.StatusOK && strings.HasPrefix(response.Body, backend) &&
+					hasCertificateFor(response, route+".example")
 			})
 		}
 	})
@@ -195,6 +212,11 @@ func (p *nodeProber) timeChange(b *testing.B, route, backend string, change func
 		b.Fatalf("after %s, the nodes %v do not send %s to %s", delay, pending, route, backend)
 	}
 	return delay
+}
+
+// hasCertificateFor reports whether a response has no certificate, or one for the host.
+func hasCertificateFor(r lab.Response, host string) bool {
+	return r.Certificate == nil || r.Certificate.VerifyHostname(host) == nil
 }
 
 // benchPause separates timed changes, so that neither gateway's rate limits delay them.
@@ -287,9 +309,12 @@ func (g *gatewayBench) failures(b *testing.B) {
 	})
 }
 
-func (g *gatewayBench) addColumn(b *testing.B) {
+func (g *gatewayBench) addColumn(b *testing.B, rows []benchRow) {
+	if *benchMarkdown == "" {
+		return
+	}
 	lines := []string{"| |", "|---|"}
-	for _, row := range benchTable {
+	for _, row := range rows {
 		lines = append(lines, fmt.Sprintf("| %s |", row))
 	}
 	if table, err := os.ReadFile(*benchMarkdown); err == nil {
@@ -301,7 +326,7 @@ func (g *gatewayBench) addColumn(b *testing.B) {
 	}
 	lines[0] += " " + *benchGateway + " |"
 	lines[1] += "---:|"
-	for i, row := range benchTable {
+	for i, row := range rows {
 		lines[2+i] += " " + g.cells[row] + " |"
 	}
 	if err := os.WriteFile(*benchMarkdown, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {

@@ -8,8 +8,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: traefik}
 rules:
-  - {apiGroups: [""], resources: [namespaces, services, secrets, configmaps], verbs: [get, list, watch]}
+  - {apiGroups: [""], resources: [namespaces, services, secrets, configmaps, nodes, pods], verbs: [get, list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [ingresses, ingressclasses], verbs: [get, list, watch]}
   - {apiGroups: [gateway.networking.k8s.io], resources: ["*"], verbs: [get, list, watch, update]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -56,8 +57,7 @@ spec:
             - --entryPoints.https.address=:443
             - --ping
             - --providers.providersThrottleDuration=0 # the default delays changes by up to 2 s
-            - --providers.kubernetesGateway.statusAddress.service.name=traefik
-            - --providers.kubernetesGateway.statusAddress.service.namespace=NAMESPACE
+            - PROVIDER
           # /ping succeeds before the routes are loaded.
           readinessProbe: {httpGet: {port: 8080, path: /ping}, initialDelaySeconds: 2}
           lifecycle: {preStop: {sleep: {seconds: 20}}}
