@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+	"pgregory.net/rapid"
 
 	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -297,4 +298,51 @@ func BenchmarkEncode100kRoutes(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+func TestUpdateEqualsEncode(t *testing.T) {
+	routes := []*resourcev1.Route{
+		nil, {Path: "/a"}, {Path: "/b"}, {Path: "/a", Priority: 1}, {Path: "/b", Priority: 2, Listeners: []string{"x"}},
+	}
+	pools := []*resourcev1.Pool{nil, {}, {Backends: []*resourcev1.Backend{{Srv: "a"}}}}
+	certificates := []*resourcev1.Certificate{nil, {}, {Additional: true}}
+	texts := []*resourcev1.Text{nil, {Content: []byte("a")}, {Content: []byte("b")}}
+	listeners := []*resourcev1.Listener{nil, {Port: 1}, {Port: 2, Http3: true}}
+	rapid.Check(t, func(t *rapid.T) {
+		var previous *model.Resources
+		var updated *Bundle
+		for range 5 {
+			next := &model.Resources{
+				Listener: rapid.SampledFrom(listeners[1:]).Draw(t, "listener"), FurtherListeners: drawNamed(t, listeners),
+				Routes: drawNamed(t, routes), Pools: drawNamed(t, pools), Certificates: drawNamed(t, certificates),
+				Texts: drawNamed(t, texts), Files: map[string][]byte{},
+			}
+			for _, name := range rapid.SliceOf(rapid.SampledFrom([]string{"", "a", "b"})).Draw(t, "files") {
+				next.Files[name] = []byte(name)
+			}
+			want, err := Encode(next)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if previous == nil {
+				updated = want
+			} else if updated, err = updated.Update(previous, next); err != nil {
+				t.Fatal(err)
+			}
+			if updated.Digest() != want.Digest() {
+				t.Fatalf("the update differs from a full encoding by %q", Between(updated, want))
+			}
+			previous = next
+		}
+	})
+}
+
+func drawNamed[M any](t *rapid.T, messages []*M) map[string]*M {
+	named := map[string]*M{}
+	for _, name := range []string{"a", "b", "c"} {
+		if m := rapid.SampledFrom(messages).Draw(t, name); m != nil {
+			named[name] = m
+		}
+	}
+	return named
 }

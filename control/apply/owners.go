@@ -85,7 +85,9 @@ func (o Owner) Document(number uint64) (document []byte, revision uint64, digest
 	if found == nil {
 		return nil, 0, "", nil
 	}
-	document = found.Document
+	if document, err = o.revisions.document(found); err != nil {
+		return nil, 0, "", err
+	}
 	if o.team != "" || teams.IsJoined(document) { // otherwise skip decoding, which may fail
 		c, err := o.config(found)
 		if c == nil {
@@ -135,7 +137,12 @@ func (o Owner) StoredFiles(names []string) []string {
 
 // activeFiles returns the files that the owner's active config references.
 func (o Owner) activeFiles() map[string][]byte {
-	c, _ := o.config(o.revisions.store.Active()) // the error is reported elsewhere
+	active := o.revisions.store.Active()
+	c, _ := o.config(active) // the errors are reported elsewhere
+	if c != nil && o.revisions.published.Load() != nil {
+		document, _ := o.revisions.document(active)
+		return config.StoredFiles(document, c.Resources)
+	}
 	return storedFiles(c)
 }
 

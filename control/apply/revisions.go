@@ -33,6 +33,8 @@ type Revisions struct {
 	teams   teams.Registry
 	checker *TeamChecker
 	decoded atomic.Pointer[decodedRevision] // cached active revision
+	// published is nil unless the revisions come from [Rollouts.Publish].
+	published atomic.Pointer[publication]
 	// unrestricted is the revision that was active at startup, if that revision lacks access restrictions that
 	// its config specifies. Otherwise unrestricted is nil.
 	unrestricted atomic.Pointer[store.Snapshot]
@@ -67,7 +69,7 @@ func (r *Revisions) List(limit int) []*operatorv1.RevisionSummary {
 		out = append(out, &operatorv1.RevisionSummary{
 			Revision: revision.Number, Digest: revision.Digest.String(), Parent: revision.Parent,
 			Author: revision.Author, Message: visible.Text(revision.Message), Created: timestamppb.New(revision.Created),
-			Active: revision.Active, Whole: revision.Release != nil, Team: revision.Team,
+			Active: revision.Active, Whole: revision.Release != nil && r.hasDocument(revision.Number), Team: revision.Team,
 		})
 	}
 	return out
@@ -85,9 +87,13 @@ func (r *Revisions) get(number uint64) (*store.Snapshot, error) {
 	case errors.Is(err, store.ErrNotFound):
 		return nil, fmt.Errorf("revision %d not found; %w", number, ErrNoRevision)
 	case errors.Is(err, store.ErrNotKept):
-		return nil, fmt.Errorf("revision %d is too old: only its history entry is kept; %w", number, ErrNoRevision)
+		return nil, tooOld(number)
 	}
 	return found, err
+}
+
+func tooOld(revision uint64) error {
+	return fmt.Errorf("revision %d is too old: only its history entry is kept; %w", revision, ErrNoRevision)
 }
 
 // activeNumber returns the active revision's number, or zero.
@@ -115,12 +121,20 @@ func (r *Revisions) decode(revision *store.Snapshot) (*decodedRevision, error) {
 	if known := r.decoded.Load(); known != nil && known.revision == revision {
 		return known, nil
 	}
+	if p := r.published.Load(); p != nil && p.digest == revision.Digest {
+		return &decodedRevision{revision, p.resources, publishedState(p.resources)}, nil
+	}
+
+	document, err := r.document(revision)
+	if err != nil {
+		return nil, err
+	}
 	resources, err := revision.Bundle.Decode()
 	if err != nil {
 		return nil, fmt.Errorf("decode bundle of revision %d: %w", revision.Number, err)
 	}
 	resources.ControlSecrets = r.secrets.of(revision.Bundle)
-	state, err := teams.Split(revision.Document, resources, revision.Parent)
+	state, err := teams.Split(document, resources, revision.Parent)
 	if err != nil {
 		return nil, fmt.Errorf("revision %d: %w", revision.Number, err)
 	}

@@ -134,7 +134,7 @@ func TestUnsupportedChangesReturnNotOK(t *testing.T) {
 	x, y := rule(expr, "x"), rule(expr, "y", "h")
 	lost, another, lostRegex := rule(prefix, "/lost"), rule(prefix, "/a", "h"), rule(expr, "y")
 	for name, change := range map[string]Change[string]{
-		"a regex of another host": {Old: &lostRegex},
+		"a regex of another host":   {Old: &lostRegex},
 		"an expression that is not": {Old: &lost, New: &x},
 		"a rule that is not":        {Old: &lost},
 		"a rule of another host":    {Old: &another},

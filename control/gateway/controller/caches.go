@@ -116,7 +116,7 @@ func (c *Controller) connect(served []kind) (client.Client, cache.Cache, error) 
 	}
 	informers, err := cache.New(c.options.Kubernetes, cache.Options{
 		Scheme: scheme, Mapper: mapper, SyncPeriod: new(time.Duration(0)), NewInformer: newInformer,
-		DefaultTransform: func(object any) (any, error) { strip(object); return object, nil },
+		DefaultTransform: transform,
 		ByObject: map[client.Object]cache.ByObject{
 			&appsv1.Deployment{}:            {Label: provisioned},
 			&policyv1.PodDisruptionBudget{}: {Label: provisioned},
@@ -135,6 +135,15 @@ func (c *Controller) connect(served []kind) (client.Client, cache.Cache, error) 
 		return nil, nil, err
 	}
 	return client.WithFieldOwner(writer, "pyserve-gateway"), informers, nil
+}
+
+// transform returns the form in which an object is cached.
+func transform(object any) (any, error) {
+	if m, ok := object.(*metav1.PartialObjectMetadata); ok {
+		return stubOf(m), nil
+	}
+	strip(object)
+	return object, nil
 }
 
 // strip removes large fields that the controller does not read.
@@ -167,10 +176,29 @@ func groupOf(object any) ([]string, error) {
 func newInformer(source toolscache.ListerWatcher, object runtime.Object, resync time.Duration,
 	_ toolscache.Indexers) toolscache.SharedIndexInformer {
 	lw := toolscache.ToListerWatcherWithContext(source)
+	list := lw.ListWithContext
+	if _, ok := object.(*metav1.PartialObjectMetadata); ok {
+		list = inTrimmedPages(list)
+	}
 	return toolscache.NewSharedIndexInformer(&toolscache.ListWatch{
-		ListWithContextFunc:  retryUnavailable(lw.ListWithContext),
+		ListWithContextFunc:  retryUnavailable(list),
 		WatchFuncWithContext: retryUnavailable(lw.WatchWithContext),
 	}, object, resync, toolscache.Indexers{groupIndex: groupOf})
+}
+
+// inTrimmedPages limits the memory for a list of metadata. If the API server cannot stream a list,
+// the informer collects all pages before it transforms any object.
+func inTrimmedPages(list toolscache.ListWithContextFunc) toolscache.ListWithContextFunc {
+	return func(ctx context.Context, options metav1.ListOptions) (runtime.Object, error) {
+		options.Limit, options.ResourceVersion, options.ResourceVersionMatch = 100, "", ""
+		response, err := list(ctx, options)
+		if page, ok := response.(*metav1.PartialObjectMetadataList); ok && err == nil {
+			for i := range page.Items {
+				trim(&page.Items[i].ObjectMeta)
+			}
+		}
+		return response, err
+	}
 }
 
 // retryUnavailable repeats a request while the API server restarts. The informer's own backoff grows to a minute, and
@@ -191,13 +219,18 @@ func retryUnavailable[T any](request func(context.Context, metav1.ListOptions) (
 	}
 }
 
-// caches holds the informers' stores by kind. Their objects are shared, and must not be modified.
+// caches holds the informers' stores by kind. Their objects are shared, and must not be modified. Secrets and
+// ConfigMaps have no content; see [contents].
 type caches map[string]toolscache.Indexer
 
 // watch adds an informer for each kind. changed gets a nil object for a creation or deletion.
 func (c caches) watch(ctx context.Context, informers cache.Cache, served []kind, changed func(before, after client.Object)) error {
 	for _, k := range served {
-		informer, err := informers.GetInformer(ctx, k.object.(client.Object))
+		object := k.object.(client.Object)
+		if isReadOnDemand(kindOf(object)) {
+			object = &metav1.PartialObjectMetadata{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: kindOf(object)}}
+		}
+		informer, err := informers.GetInformer(ctx, object)
 		if err != nil {
 			return fmt.Errorf("watch %s: %w", k.resource, err)
 		}

@@ -54,7 +54,10 @@ type gateway struct {
 
 // applied identifies a request and the object that resulted. Comparing with the result, rather than with the request,
 // allows for defaults and admission webhooks.
-type applied struct{ request, result [sha256.Size]byte }
+type applied struct {
+	request, result [sha256.Size]byte
+	version         string // identifies the result if the cache lacks its content
+}
 
 func (t *term) startGateway(ctx context.Context, initial target) *gateway {
 	g := &gateway{
@@ -83,7 +86,9 @@ func (g *gateway) update(next target) {
 // sendConfig requires g.mu.
 func (g *gateway) sendConfig() {
 	if g.cluster != nil {
-		g.cluster.SetConfig(controlplane.Config{Digest: g.target.Digest, Data: g.target.Config, Files: g.target.Files})
+		g.cluster.SetConfig(controlplane.Config{
+			Digest: g.target.Digest, Resources: g.target.Resources, Err: g.target.Err, Text: g.target.Config,
+		})
 	}
 }
 
@@ -227,7 +232,10 @@ func newObject(like client.Object) client.Object {
 // apply applies an object, unless neither it nor the stored object has changed since the last time.
 func (g *gateway) apply(ctx context.Context, owner *gatewayv1.Gateway, desired client.Object) error {
 	kind, request := kindOf(desired), fingerprint(desired)
-	isCurrent := func(o client.Object) bool { return o != nil && g.applied[kind] == applied{request, fingerprint(o)} }
+	last := g.applied[kind]
+	isCurrent := func(o client.Object) bool {
+		return o != nil && last.request == request && (last.version == o.GetResourceVersion() || last.result == fingerprint(o))
+	}
 	if isCurrent(g.term.caches.lookup(kind, desired.GetNamespace(), desired.GetName())) {
 		return nil
 	}
@@ -253,7 +261,7 @@ func (g *gateway) apply(ctx context.Context, owner *gatewayv1.Gateway, desired c
 		g.logger.Info("applied an object", "kind", kind, "name", result.GetName())
 	}
 	strip(result)
-	g.applied[kind] = applied{request, fingerprint(result)}
+	g.applied[kind] = applied{request, fingerprint(result), result.GetResourceVersion()}
 	return nil
 }
 

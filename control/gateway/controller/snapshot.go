@@ -1,7 +1,9 @@
 package controller
 
 import (
+	"context"
 	"fmt"
+	"maps"
 	"strings"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -25,8 +27,8 @@ type snapshot struct {
 	settingsCopy *corev1.ConfigMap
 	targets      map[types.UID]target
 	obsolete     []client.Object // provisioned for a class that the Gateway no longer has
-	// references has the ConfigMaps with parameters. An empty name stands for all objects of the kind in the namespace.
-	references map[reference]bool
+	// references has the result of each lookup, which is nil for a missing object.
+	references map[reference]client.Object
 }
 
 // target is the desired state of one Gateway.
@@ -38,48 +40,109 @@ type target struct {
 
 // uses reports whether a change of the object can change the snapshot.
 func (s *snapshot) uses(r reference) bool {
-	return r == reference{} || s.references[r] || s.references[reference{r.kind, r.namespace, ""}] ||
-		s.result.Uses(r.kind, r.namespace, r.name)
+	_, found := s.references[r]
+	return found || r == reference{}
 }
 
 // translator computes snapshots. It is not safe for concurrent use.
 type translator struct {
 	caches   caches
+	contents contents
 	defaults *provision.Parameters
 
 	gateways  translate.Translator
 	ingresses ingress.Converter
+	routes    map[types.UID]client.Object // the Ingresses and routes of the last translation
+
+	// These describe the lookups of the current attempt.
+	references map[reference]client.Object
+	unloaded   []reference
 }
 
-func (t *translator) translate() *snapshot {
-	c := t.caches
-	objects := &translate.Objects{
+func newTranslator(c caches, defaults *provision.Parameters, read reader) *translator {
+	return &translator{caches: c, defaults: defaults, contents: contents{c, read, map[reference]content{}}}
+}
+
+// translate computes a snapshot, and loads the objects that it needs. After an error, the snapshot
+// has the previous version of an object, or is nil if there is no such version.
+func (t *translator) translate(ctx context.Context) (*snapshot, error) {
+	// All attempts use the same routes, so that a stream of new ones cannot postpone the result.
+	objects, ingresses := t.listObjects()
+	outdatedErr := t.contents.load(ctx, t.contents.outdated())
+	for {
+		t.references, t.unloaded = make(map[reference]client.Object, len(t.references)), nil
+		if s := t.attempt(objects, ingresses); len(t.unloaded) == 0 {
+			maps.DeleteFunc(t.contents.loaded, func(r reference, _ content) bool { return !s.uses(r) })
+			return s, outdatedErr
+		}
+		if err := t.contents.load(ctx, t.unloaded); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// lookup returns a Service, Secret, ConfigMap or Namespace, or nil, and records the reference. It
+// also returns nil for an object that is not loaded, but then the attempt is discarded.
+func (t *translator) lookup(kind, namespace, name string) metav1.Object {
+	r := reference{kind, namespace, name}
+	object, repeated := t.references[r]
+	if !repeated {
+		var known bool
+		object, known = t.contents.lookup(r)
+		t.references[r] = object
+		if !known {
+			t.unloaded = append(t.unloaded, r)
+		}
+	}
+	return object
+}
+
+// listObjects returns the objects that matter without a reference.
+func (t *translator) listObjects() (translate.Objects, []*networkingv1.Ingress) {
+	c, previous := t.caches, t.routes
+	t.routes = make(map[types.UID]client.Object, len(previous))
+	return translate.Objects{
 		GatewayClasses:     list[*gatewayv1.GatewayClass](c),
 		Gateways:           list[*gatewayv1.Gateway](c),
 		ListenerSets:       list[*gatewayv1.ListenerSet](c),
-		HTTPRoutes:         list[*gatewayv1.HTTPRoute](c),
-		GRPCRoutes:         list[*gatewayv1.GRPCRoute](c),
-		TLSRoutes:          list[*gatewayv1.TLSRoute](c),
-		TCPRoutes:          list[*gatewayv1.TCPRoute](c),
+		HTTPRoutes:         listRoutes[*gatewayv1.HTTPRoute](t, previous),
+		GRPCRoutes:         listRoutes[*gatewayv1.GRPCRoute](t, previous),
+		TLSRoutes:          listRoutes[*gatewayv1.TLSRoute](t, previous),
+		TCPRoutes:          listRoutes[*gatewayv1.TCPRoute](t, previous),
 		ReferenceGrants:    list[*gatewayv1.ReferenceGrant](c),
 		BackendTLSPolicies: list[*gatewayv1.BackendTLSPolicy](c),
-		Namespaces:         list[*corev1.Namespace](c),
-		Services:           list[*corev1.Service](c),
-		Secrets:            list[*corev1.Secret](c),
-		ConfigMaps:         list[*corev1.ConfigMap](c),
-		ParameterErrors:    map[types.NamespacedName]string{},
-		Proxies:            map[types.NamespacedName]translate.Proxies{},
+		Lookup:             t.lookup,
+	}, listRoutes[*networkingv1.Ingress](t, previous)
+}
+
+// listRoutes is like list, but keeps the previous version of an object whose status is all that has
+// changed. Translation caches by pointer, and would otherwise repeat its work after a status update.
+func listRoutes[T client.Object](t *translator, previous map[types.UID]client.Object) []T {
+	objects := list[T](t.caches)
+	for i, o := range objects {
+		if old, ok := previous[o.GetUID()].(T); ok && hasSameSpec(old, o) {
+			objects[i] = old
+		}
+		t.routes[o.GetUID()] = objects[i]
 	}
-	s := &snapshot{targets: map[types.UID]target{}, references: map[reference]bool{}}
+	return objects
+}
+
+// attempt computes a snapshot, which is invalid or nil if t.unloaded is not empty afterwards.
+func (t *translator) attempt(listed translate.Objects, ingresses []*networkingv1.Ingress) *snapshot {
+	objects := &listed
+	objects.ParameterErrors = map[types.NamespacedName]string{}
+	objects.Proxies = map[types.NamespacedName]translate.Proxies{}
+	s := &snapshot{targets: map[types.UID]target{}, references: t.references}
 	parameters := t.resolveParameters(objects, func(namespace, name string) *corev1.ConfigMap {
-		s.references[reference{"ConfigMap", namespace, name}] = true
-		return get[*corev1.ConfigMap](c, namespace, name)
+		found, _ := t.lookup("ConfigMap", namespace, name).(*corev1.ConfigMap)
+		return found
 	})
-	s.ingresses = t.ingresses.Convert(objects, list[*networkingv1.IngressClass](c), list[*networkingv1.Ingress](c),
-		func(kind, namespace, name string) metav1.Object {
-			s.references[reference{kind, namespace, name}] = true
-			return c.lookup(kind, namespace, name)
-		})
+	s.ingresses = t.ingresses.Convert(objects, list[*networkingv1.IngressClass](t.caches), ingresses, t.lookup)
+	if len(t.unloaded) > 0 {
+		return nil
+	}
+
 	s.settingsCopy = t.ingresses.CopyUpdate()
 	s.result = t.gateways.Translate(objects)
 	for _, g := range s.result.Gateways {

@@ -26,12 +26,21 @@ func provisioned(kind, name, keys string) string {
 
 func snapshotOf(t *testing.T, c caches) *snapshot {
 	t.Helper()
+	s, err := translatorOf(t, c, readerOf(c)).translate(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func translatorOf(t *testing.T, c caches, read reader) *translator {
+	t.Helper()
 	defaults, err := provision.ParseDefaults(`{image: {repository: pyserve, tag: test, pullPolicy: Never}, accessLog: none,
 		service: {type: LoadBalancer, externalTrafficPolicy: Local, ipFamilyPolicy: SingleStack}}`)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return (&translator{caches: c, defaults: defaults}).translate()
+	return newTranslator(c, defaults, read)
 }
 
 func TestInvalidGatewaysKeepTheirRoutes(t *testing.T) {
@@ -47,7 +56,7 @@ func TestInvalidGatewaysKeepTheirRoutes(t *testing.T) {
 	} {
 		s := snapshotOf(t, cachesWith(t, append(c.objects, ourGateway, ourRoute, deployment)...))
 		target, ok := s.targets["gw"]
-		if !ok || !strings.Contains(string(target.Config), "web.example") {
+		if !ok || !strings.Contains(string(target.Config()), "web.example") {
 			t.Errorf("%s: the Gateway has no config with the route", c.name)
 		} else if (target.parameters != nil) != c.provisions || target.Accepted != c.provisions || len(s.obsolete) > 0 {
 			t.Errorf("%s: parameters %v, accepted %v, obsolete %v; want provisioning %v and nothing obsolete",
@@ -105,7 +114,7 @@ func TestInvalidParametersKeepTheProxies(t *testing.T) {
 	}
 	valid := snapshotOf(t, cachesWith(t, ourClass, ourGateway, ourRoute,
 		parameters("{trustedProxies: [10.0.0.0/8], proxyProtocol: true}"))).targets["gw"]
-	if text := string(valid.Config); !strings.Contains(text, "10.0.0.0/8") || strings.Count(text, "proxy_protocol: true") != 2 {
+	if text := string(valid.Config()); !strings.Contains(text, "10.0.0.0/8") || strings.Count(text, "proxy_protocol: true") != 2 {
 		t.Fatalf("config:\n%s\nwant trusted_proxies, and proxy_protocol for the server and the listener", text)
 	}
 	deployment := provision.Build(provision.Input{Gateway: valid.Object, Parameters: valid.parameters}).Deployment
@@ -117,7 +126,7 @@ func TestInvalidParametersKeepTheProxies(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := snapshotOf(t, c).targets["gw"]; got.Accepted || got.Digest != valid.Digest {
-			t.Errorf("%s: accepted %v with the config:\n%s\nwant false, and the last valid config", text, got.Accepted, got.Config)
+			t.Errorf("%s: accepted %v with the config:\n%s\nwant false, and the last valid config", text, got.Accepted, got.Config())
 		}
 	}
 }

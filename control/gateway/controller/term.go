@@ -131,21 +131,30 @@ func (t *term) handleEvent(before, after client.Object) {
 
 // classify passes an event to the translation or to the statuses, if it concerns them.
 func (t *term) classify(before, after client.Object) {
-	object, updated := cmp.Or(after, before), before != nil && after != nil && before.GetUID() == after.GetUID()
+	object := cmp.Or(after, before)
 	switch object.(type) {
 	case *discoveryv1.EndpointSlice, *corev1.Pod, *appsv1.Deployment, *policyv1.PodDisruptionBudget:
 		return
 	case *corev1.Secret, *corev1.ConfigMap, *corev1.Service, *corev1.Namespace:
 		t.recordChange(reference{kindOf(object), object.GetNamespace(), object.GetName()})
 		return
-	case *networkingv1.Ingress, *networkingv1.IngressClass:
-		updated = updated && maps.Equal(before.GetAnnotations(), after.GetAnnotations())
 	}
-	if updated && before.GetGeneration() == after.GetGeneration() {
+	if before != nil && after != nil && hasSameSpec(before, after) {
 		t.observed.send()
 	} else {
 		t.recordChange(reference{})
 	}
+}
+
+// hasSameSpec reports whether two versions of an object with a generation have the same translation.
+func hasSameSpec(a, b client.Object) bool {
+	switch a.(type) {
+	case *networkingv1.Ingress, *networkingv1.IngressClass:
+		if !maps.Equal(a.GetAnnotations(), b.GetAnnotations()) {
+			return false
+		}
+	}
+	return a.GetUID() == b.GetUID() && a.GetGeneration() == b.GetGeneration()
 }
 
 func (t *term) recordChange(r reference) {
@@ -158,35 +167,54 @@ func (t *term) recordChange(r reference) {
 // translateChanges translates after each relevant change, until ctx is done. Changes that arrive during a translation
 // form the next batch.
 func (t *term) translateChanges(ctx context.Context) {
-	translator := &translator{caches: t.caches, defaults: t.options.Defaults}
+	translator := newTranslator(t.caches, t.options.Defaults, t.client.Get)
 	if t.options.Ingress != nil {
 		translator.ingresses.Config = *t.options.Ingress
 	}
-	for {
+	for retry := time.Duration(0); ; {
 		started := time.Now()
-		s := translator.translate()
-		t.translations.Observe(time.Since(started).Seconds())
-		t.updateGateways(ctx, s.targets)
-		t.snapshot.Store(s)
-		t.observed.send()
-		if !t.awaitChange(ctx, s.uses) {
+		s, err := translator.translate(ctx)
+		if s != nil {
+			t.translations.Observe(time.Since(started).Seconds())
+			t.updateGateways(ctx, s.targets)
+			t.snapshot.Store(s)
+			t.observed.send()
+		}
+
+		if err == nil {
+			retry = 0
+			if !t.awaitChange(ctx, s.uses) {
+				return
+			}
+			continue
+		}
+		if ctx.Err() == nil {
+			t.options.Logger.Warn("a change waits for an object that cannot be read; retrying", "error", err)
+		}
+		retry = backoff.Next(retry, firstRetry, maxRetry)
+		if !t.changed.wait(ctx, retry) {
 			return
 		}
+		t.takeChanges()
 	}
 }
 
 // awaitChange waits until an object that the snapshot uses changes. It returns false if ctx is done.
 func (t *term) awaitChange(ctx context.Context, uses func(reference) bool) bool {
 	for t.changed.wait(ctx, 0) {
-		t.mu.Lock()
-		changes := slices.Collect(maps.Keys(t.changes))
-		t.changes = map[reference]bool{}
-		t.mu.Unlock()
-		if slices.ContainsFunc(changes, uses) {
+		if slices.ContainsFunc(t.takeChanges(), uses) {
 			return true
 		}
 	}
 	return false
+}
+
+func (t *term) takeChanges() []reference {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	changes := slices.Collect(maps.Keys(t.changes))
+	t.changes = map[reference]bool{}
+	return changes
 }
 
 // updateGateways starts, updates and stops the Gateways' goroutines.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -31,12 +32,18 @@ const (
 	maxSeeds = 5
 )
 
-// Config is a config file with the files that it references. It must not be modified.
+var errInvalidConfig = errors.New("invalid config")
+
+// Config is what the nodes should serve. It must not be modified.
 type Config struct {
-	// Digest identifies Data and Files.
+	// Digest identifies the other fields.
 	Digest string
-	Data   []byte
-	Files  map[string][]byte
+	// Resources should share its unchanged messages with the previous config, because only the others
+	// are encoded. It is nil if Err is set.
+	Resources *model.Resources
+	Err       error
+	// Text generates the config file for operators.
+	Text func() []byte
 }
 
 // Cluster is a Gateway's control node. It is safe for concurrent use.
@@ -49,7 +56,6 @@ type Cluster struct {
 	grpc      *grpc.Server
 	listener  *listener
 	endpoints *endpoints
-	parser    parser        // owned by publishLoop
 	wake      chan struct{} // capacity 1; wakes publishLoop
 	cancel    context.CancelFunc
 	loops     sync.WaitGroup
@@ -189,14 +195,13 @@ func (c *Cluster) publishLoop(ctx context.Context) {
 }
 
 func (c *Cluster) publish(ctx context.Context, config *Config) error {
-	resources, err := c.parser.parse(config)
-	if err != nil {
+	if config.Err != nil {
+		return fmt.Errorf("%w: %w", errInvalidConfig, config.Err)
+	}
+	if err := c.endpoints.add(ctx, config.Resources); err != nil {
 		return err
 	}
-	if err := c.endpoints.add(ctx, resources); err != nil {
-		return err
-	}
-	return c.control.Rollouts.Publish(ctx, "kubernetes", config.Data, resources)
+	return c.control.Rollouts.Publish(ctx, "kubernetes", config.Text, config.Resources)
 }
 
 // followLoop passes on changes of the endpoints and the nodes. It is separate from publishLoop so that a large config does

@@ -22,11 +22,13 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
@@ -109,7 +111,7 @@ func TestRejectedConfig(t *testing.T) {
 		{fmt.Sprintf("server: {listeners: [{name: busy, host: 127.0.0.1, port: %d}]}", busy.Addr().(*net.TCPAddr).Port),
 			"node pod rejects the config"},
 	} {
-		g.SetConfig(Config{Digest: c.text, Data: []byte(c.text)})
+		g.SetConfig(configOf(c.text, c.text))
 		if got := g.await(Rejected).Message; !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q in it", c.text, got, c.want)
 		}
@@ -274,6 +276,44 @@ func TestGossip(t *testing.T) {
 		t.Errorf("got finding %q, want none", f.Title)
 	}
 }
+
+func TestRecentRevisionsHaveTheirConfig(t *testing.T) {
+	t.Parallel()
+	g := newController(t).create("shop/web")
+	g.update(func() { g.reconnecting = false })
+	const count = 12
+	text := func(revision int) string {
+		return fmt.Sprintf("server: {reverse_proxy: [{port: %d, request_headers: {set: {X-Key: {file: key}}}}]}", revision)
+	}
+	for revision := 1; revision <= count; revision++ {
+		c := configOf(text(revision), text(revision))
+		for i := range 10_000 { // only ten configs of this size are kept
+			c.Resources.Routes[fmt.Sprint(i)] = unusedRoute
+		}
+		g.SetConfig(c)
+		g.await(NoNodes)
+	}
+
+	revisions := g.control.Revisions
+	for _, revision := range []int{3, count} {
+		got, _, _, err := revisions.Document(uint64(revision))
+		if string(got) != text(revision) {
+			t.Errorf("revision %d: got %q, %v; want %q", revision, got, err, text(revision))
+		}
+		explained := &operatorv1.ExplainResponse{Revision: uint64(revision), Policies: []string{`"secret-value"`}}
+		if revisions.RedactSecrets(explained); !slices.Equal(explained.Policies, []string{`"(secret)"`}) {
+			t.Errorf("revision %d: explain shows %q, want a redacted value", revision, explained.Policies)
+		}
+	}
+	if _, _, _, err := revisions.Document(2); !errors.Is(err, apply.ErrNoRevision) {
+		t.Errorf("revision 2: got %v, want ErrNoRevision", err)
+	}
+	if got := revisions.StoredFiles([]string{"key", "other"}); !slices.Equal(got, []string{"key"}) {
+		t.Errorf("stored files = %q, want only key", got)
+	}
+}
+
+var unusedRoute = &resourcev1.Route{Path: "/unused"}
 
 // TestReadOnly uses an admin context, which anyone who can read the keys can issue.
 func TestReadOnly(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/identity"
 	"github.com/pyserve/pyserve/node"
@@ -173,7 +174,18 @@ func routes(names ...string) Config {
 	for _, name := range names {
 		text += fmt.Sprintf("    - {name: %s, path: /%[1]s, backends: [{kubernetes: shop/%[1]s, port: http}]}\n", name)
 	}
-	return Config{Digest: strings.Join(names, ","), Data: []byte(text)}
+	return configOf(strings.Join(names, ","), text)
+}
+
+// configOf parses a config, in which every file contains "secret-value".
+func configOf(digest, text string) Config {
+	files := func(string) ([]byte, error) { return []byte("secret-value"), nil }
+	resources, problems := config.Parse([]byte(text), files, config.AllowEmpty)
+	c := Config{Digest: digest, Resources: resources, Text: func() []byte { return []byte(text) }}
+	if resources == nil {
+		c.Err = fmt.Errorf("%v", problems)
+	}
+	return c
 }
 
 // await waits for a state, relying on notifications only.

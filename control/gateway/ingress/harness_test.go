@@ -20,7 +20,6 @@ import (
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 	"sigs.k8s.io/yaml"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/gateway/ingress"
@@ -175,10 +174,9 @@ func (c *cluster) serve() {
 	t.Helper()
 	c.translate()
 	gateway := c.result.Gateways[0]
-	resources, problems := config.Parse(gateway.Config, func(name string) ([]byte, error) { return gateway.Files[name], nil },
-		config.AllowEmpty)
-	if resources == nil {
-		t.Fatalf("invalid config: %v\n%s", problems, gateway.Config)
+	resources := gateway.Resources
+	if gateway.Err != nil {
+		t.Fatalf("invalid config: %v\n%s", gateway.Err, gateway.Config())
 	}
 	if c.node == nil {
 		n, err := node.New(node.Options{Listen: "127.0.0.1:0", OwnPort: func(string) string { return "127.0.0.1:0" }})

@@ -94,7 +94,7 @@ func (b *ruleBuilder) originateTLS(service objectKey, port string) (mapping, *pr
 	tls := maps.Clone(t.options)
 	if pair := b.clientCertificate; pair != nil {
 		tls["cert_file"], tls["key_file"] = pair.certFile, pair.keyFile
-		maps.Copy(b.files, pair.files)
+		maps.Copy(b.files, pair.files())
 	}
 	return tls, nil
 }

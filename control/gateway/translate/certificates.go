@@ -1,20 +1,30 @@
 package translate
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/utils/ptr"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // keyPair is the content of a TLS Secret.
 type keyPair struct {
 	certFile, keyFile string
-	files             map[string][]byte
+	certPEM, keyPEM   []byte // as in the Secret
+	chain, key        []byte // as nodes get them
+	sum               chainSum
 	err               error
+}
+
+func (p *keyPair) files() map[string][]byte {
+	return map[string][]byte{p.certFile: p.certPEM, p.keyFile: p.keyPEM}
 }
 
 func (s *snapshot) keyPair(key objectKey) *keyPair {
@@ -31,15 +41,33 @@ func newKeyPair(key objectKey, secret *corev1.Secret) *keyPair {
 	case len(secret.Data[corev1.TLSCertKey]) == 0 || len(secret.Data[corev1.TLSPrivateKeyKey]) == 0:
 		pair.err = fmt.Errorf("%s must have the keys tls.crt and tls.key", key)
 	default:
-		pair.files = map[string][]byte{
-			pair.certFile: secret.Data[corev1.TLSCertKey], pair.keyFile: secret.Data[corev1.TLSPrivateKeyKey],
-		}
-		ssl := mapping{"enabled": true, "cert_file": pair.certFile, "key_file": pair.keyFile}
-		if err := check("ssl: "+flow(ssl), "", pair.files); err != nil {
+		pair.certPEM, pair.keyPEM = secret.Data[corev1.TLSCertKey], secret.Data[corev1.TLSPrivateKeyKey]
+		if err := pair.parse(); err != nil {
 			pair.err = fmt.Errorf("%s is invalid: %w", key, err)
 		}
 	}
 	return pair
+}
+
+func (p *keyPair) parse() error {
+	ssl := mapping{"enabled": true, "cert_file": p.certFile, "key_file": p.keyFile}
+	resources, problems := parseWith("ssl: "+flow(ssl), fileIn(p.files()))
+	if err := firstError(problems, ""); err != nil {
+		return err
+	}
+
+	c := resources.Certificates[model.CertificateName]
+	p.chain, p.key = shareEqual(c.ChainPem, p.certPEM), shareEqual(c.KeyPem, p.keyPEM)
+	p.sum = sha256.Sum256(p.chain)
+	return nil
+}
+
+// shareEqual returns the same bytes as parsed. They use the memory of original if it contains them.
+func shareEqual(parsed, original []byte) []byte {
+	if i := bytes.Index(original, parsed); i >= 0 {
+		return original[i : i+len(parsed)]
+	}
+	return parsed
 }
 
 // resolveKeyPair resolves a reference to a TLS Secret. invalid is the reason for any problem but a missing grant.

@@ -1,14 +1,17 @@
 package translate
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"hash"
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // Each list item is one line.
@@ -18,11 +21,12 @@ func (g *gateway) sortedPorts() []*port {
 	return slices.SortedFunc(maps.Values(g.ports), func(a, b *port) int { return cmp.Compare(a.number, b.number) })
 }
 
-// render sets the Gateway's config, files, digest and ports.
-func (g *gateway) render(t *table, proxies Proxies) {
+// render sets the Gateway's resources, config, files, digest and ports.
+func (g *gateway) render(s *snapshot, t *table, proxies Proxies) {
 	g.Files = t.files
-	var listeners, certificates, clientAuth []string
-	item := func(list *[]string, m mapping) { *list = append(*list, strings.TrimPrefix(pairs(m), ", ")) }
+	var listeners, clientAuth []*line
+	var certificates []*certificateEntry
+	item := func(list *[]*line, m mapping) { *list = append(*list, lineOf(m)) }
 	for _, p := range g.sortedPorts() {
 		g.Ports = append(g.Ports, p.number)
 		if p.http != "" {
@@ -46,14 +50,7 @@ func (g *gateway) render(t *table, proxies Proxies) {
 				continue
 			}
 			terminated = append(terminated, t.terminated[l]...)
-			for _, c := range l.certificates {
-				entry := mapping{"cert_file": c.certFile, "key_file": c.keyFile, "listeners": scope}
-				if c.hosts[0] != "" {
-					entry["hosts"] = c.hosts
-				}
-				item(&certificates, entry)
-				maps.Copy(g.Files, c.files)
-			}
+			certificates = append(certificates, l.certificateEntries()...)
 			if a := l.clientAuth; a != nil {
 				auth, g.Files[a.file] = mapping{"listeners": scope, "mode": a.mode, "ca_file": a.file}, a.pem
 			}
@@ -69,37 +66,127 @@ func (g *gateway) render(t *table, proxies Proxies) {
 		}
 	}
 
-	b := bytes.NewBuffer(make([]byte, 0, t.usage[routeBytes]+4096))
-	list := func(key string, items ...[]string) {
-		for _, line := range slices.Concat(items...) {
-			if key != "" {
-				b.WriteString("  " + key + ":\n")
-				key = ""
-			}
-			b.WriteString(itemStart)
-			b.WriteString(line)
-			b.WriteString(itemEnd)
+	d := &document{
+		title: keyOf(g.Object), serverKeys: proxies.serverKeys() + g.ingress.serverKeys(),
+		listeners: listeners, clientAuth: clientAuth, tcp: t.tcp,
+	}
+	g.assemble(s, d, certificates, t)
+}
+
+// assemble builds the resources from the parts of the config, and parses only the new parts.
+func (g *gateway) assemble(s *snapshot, d *document, certificates []*certificateEntry, t *table) {
+	for _, c := range certificates {
+		g.Files[c.certFile], g.Files[c.keyFile] = c.certPEM, c.keyPEM
+	}
+	if certificates != nil { // listeners with TLS need one
+		first := certificateEntry{keyPair: certificates[0].keyPair, listener: certificates[0].listener}
+		d.certificates = []*line{first.line()}
+	}
+	head := s.parts.head(string(d.text()), g.Files)
+	a := newAssembly(head, t.usage[routeCount])
+
+	d.certificates = a.addCertificates(s, certificates)
+	orders := regexOrders{}
+	for section, lines := range t.lines {
+		for i := range lines {
+			route := s.parts.route(&lines[i], orders.next(&lines[i], section), g.Files)
+			a.add(route)
+			d.routes = append(d.routes, route.line)
 		}
 	}
-	fmt.Fprintf(b, "# Generated from %s.\n", keyOf(g.Object))
-	if certificates != nil {
-		b.WriteString("ssl:\n")
-		list("certificates", certificates)
-		list("client_auth", clientAuth)
-	}
-	fmt.Fprintf(b, "server:\n  port: %d\n  defaults: %s\n%s", mainPort, routeDefaults, proxies.serverKeys()+g.ingress.serverKeys())
-	list("listeners", listeners)
-	list("tcp", t.lines[tcpSection])
-	list("reverse_proxy", t.lines[httpSection], t.rankedLines(), t.lines[catchAllSection])
-	g.Config = b.Bytes()
 
-	digest := sha256.New()
-	digest.Write(g.Config)
-	for _, name := range slices.Sorted(maps.Keys(g.Files)) {
-		fmt.Fprintf(digest, "%q %d\n", name, len(g.Files[name]))
-		digest.Write(g.Files[name])
+	g.Config, g.Digest = d.text, hex.EncodeToString(a.digest.Sum(nil))
+	if g.Err = a.err; a.err == nil {
+		g.Resources = &a.Resources
 	}
-	g.Digest = hex.EncodeToString(digest.Sum(nil))
+}
+
+// assembly merges parts.
+type assembly struct {
+	model.Resources
+	digest hash.Hash
+	err    error
+}
+
+func newAssembly(head *part, routes int) *assembly {
+	a := &assembly{digest: sha256.New()}
+	if head.err == nil {
+		a.Resources = *head.Resources
+	}
+	a.Certificates = map[string]*resourcev1.Certificate{}
+	a.Routes = make(map[string]*resourcev1.Route, routes)
+	a.Pools = make(map[string]*resourcev1.Pool, routes)
+	a.Files, a.Texts, a.Secrets = map[string][]byte{}, map[string]*resourcev1.Text{}, model.Secrets{}
+	a.add(head)
+	return a
+}
+
+// add adds everything but the listeners and certificates of a part.
+func (a *assembly) add(p *part) {
+	a.digest.Write(p.sum[:])
+	if p.err != nil {
+		a.err = cmp.Or(a.err, p.err)
+		return
+	}
+	maps.Copy(a.Routes, p.Routes)
+	maps.Copy(a.Pools, p.Pools)
+	maps.Copy(a.Files, p.Files)
+	maps.Copy(a.Texts, p.Texts)
+	maps.Copy(a.Secrets, p.Secrets)
+}
+
+// addCertificates adds one resource per file, named as by package config. It returns the lines
+// of the entries.
+func (a *assembly) addCertificates(s *snapshot, entries []*certificateEntry) (lines []*line) {
+	byFile := make(map[string][]*certificateEntry, len(entries))
+	for _, e := range entries {
+		byFile[e.certFile] = append(byFile[e.certFile], e)
+	}
+	for i, e := range entries {
+		if byFile[e.certFile][0] != e {
+			continue
+		}
+		name := e.certFile
+		if i == 0 {
+			name = model.CertificateName
+		}
+		c := s.certificatePart(byFile[e.certFile], i > 0)
+		a.Certificates[name] = c.resource
+		a.digest.Write(c.sum[:])
+		lines = append(lines, c.lines...)
+	}
+	return lines
+}
+
+// document holds the lines of a config. It references no resources, so keeping it is cheap.
+type document struct {
+	title                                            objectKey
+	serverKeys                                       string
+	certificates, clientAuth, listeners, tcp, routes []*line
+}
+
+func lineOf(m mapping) *line { return &line{keys: strings.TrimPrefix(pairs(m), ", ")} }
+
+func (d *document) text() []byte {
+	text := fmt.Appendf(nil, "# Generated from %s.\n", d.title)
+	list := func(key string, lines []*line) {
+		if len(lines) > 0 {
+			text = fmt.Appendf(text, "  %s:\n", key)
+		}
+		for _, l := range lines {
+			text = fmt.Append(text, itemStart, l.keys, l.shared, itemEnd)
+		}
+	}
+	if d.certificates != nil {
+		text = append(text, "ssl:\n"...)
+		list("certificates", d.certificates)
+		list("client_auth", d.clientAuth)
+	}
+	text = fmt.Appendf(text, "server:\n  port: %d\n  defaults: %s\n%s", mainPort, routeDefaults, d.serverKeys)
+	list("listeners", d.listeners)
+	list("tcp", d.tcp)
+	list("reverse_proxy", d.routes)
+	return text
 }
 
 // fileName returns a name for a file that is unique to its content.

@@ -2,23 +2,26 @@ package translate
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"io/fs"
+	"maps"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/utils/ptr"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 	"sigs.k8s.io/yaml"
 
-	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -120,22 +123,50 @@ func newTestNode(t *testing.T, address string) *testNode {
 	return &testNode{Node: n}
 }
 
+// encode returns the Gateway's bundle, after checking that its config is equivalent.
 func encode(t fatalT, g *Gateway) *bundle.Bundle {
 	t.Helper()
-	resources, problems := config.Parse(g.Config, func(name string) ([]byte, error) {
-		if content, ok := g.Files[name]; ok {
-			return content, nil
+	text := g.Config()
+	parsed, problems := parseWith(string(text), fileIn(g.Files))
+	if parsed == nil || g.Err != nil {
+		t.Fatalf("invalid config: %v, %.3000v\n%.9000s", g.Err, problems, text)
+	}
+	if diff := cmp.Diff(regexesByHost(parsed), regexesByHost(g.Resources)); diff != "" {
+		t.Fatalf("the order of regexes differs (-config +resources):\n%s\n%.9000s", diff, text)
+	}
+	for name, route := range parsed.Routes {
+		route.Order = g.Resources.Routes[name].GetOrder()
+	}
+	if !maps.Equal(parsed.Secrets, g.Resources.Secrets) {
+		t.Fatalf("secrets = %v, want %v\n%.9000s", g.Resources.Secrets, parsed.Secrets, text)
+	}
+
+	want, wantErr := bundle.Encode(parsed)
+	got, gotErr := bundle.Encode(g.Resources)
+	if err := errors.Join(wantErr, gotErr); err != nil {
+		t.Fatalf("%v\n%.9000s", err, text)
+	}
+	if got.Digest() != want.Digest() {
+		t.Fatalf("the resources differ from the config by %.3000q\n%.9000s", bundle.Between(want, got), text)
+	}
+	return got
+}
+
+// regexesByHost returns the names of the regex routes of each listener and host, in order.
+func regexesByHost(r *model.Resources) map[string][]string {
+	names := slices.Sorted(maps.Keys(r.Routes))
+	slices.SortStableFunc(names, func(a, b string) int { return int(r.Routes[a].Order) - int(r.Routes[b].Order) })
+	all := map[string][]string{}
+	for _, name := range names {
+		if route := r.Routes[name]; route.Order > 0 {
+			for _, listener := range route.Listeners {
+				for _, host := range model.HostsOf(route) {
+					all[listener+" "+host] = append(all[listener+" "+host], name)
+				}
+			}
 		}
-		return nil, fs.ErrNotExist
-	}, config.AllowEmpty)
-	if resources == nil {
-		t.Fatalf("invalid config: %.3000v\n%.9000s", problems, g.Config)
 	}
-	b, err := bundle.Encode(resources)
-	if err != nil {
-		t.Fatalf("%v\n%.9000s", err, g.Config)
-	}
-	return b
+	return all
 }
 
 func (n *testNode) serve(t fatalT, g *Gateway) {
@@ -143,7 +174,7 @@ func (n *testNode) serve(t fatalT, g *Gateway) {
 	n.revision++
 	generation, err := n.Prepare(&fleetv1.Release{Revision: n.revision}, encode(t, g))
 	if err != nil {
-		t.Fatalf("the node rejects the config: %v\n%.9000s", err, g.Config)
+		t.Fatalf("the node rejects the config: %v\n%.9000s", err, g.Config())
 	}
 	n.Apply(generation)
 }

@@ -101,9 +101,9 @@ func TestObjectsAreIsolated(t *testing.T) {
 		objects := generator{t}.addObjects(*base)
 		result := reused.Translate(&objects)
 		if diff := cmp.Diff(want, observe(t, result)); diff != "" {
-			t.Fatalf("the namespace app changed (-want +got):\n%s\n%s", diff, result.Gateways[0].Config)
+			t.Fatalf("the namespace app changed (-want +got):\n%s\n%s", diff, result.Gateways[0].Config())
 		}
-		for line := range bytes.Lines(result.Gateways[0].Config) {
+		for line := range bytes.Lines(result.Gateways[0].Config()) {
 			if bytes.Contains(line, []byte(`{name: "tenant`)) && bytes.Contains(line, []byte("kubernetes: app/")) {
 				t.Fatalf("a route uses a Service without a grant: %s", line)
 			}

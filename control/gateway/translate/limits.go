@@ -19,12 +19,14 @@ const (
 	tcpRouteCount
 	serviceCount
 	routeBytes
+	tcpRouteBytes
 	fileBytes
 	regexInstructions
 	quantities
 )
 
 // limits divides the limits of a config between listeners and routes. A listener may need a route of its own.
+// The config's text may exceed the parser's size limit, because only its parts are parsed.
 var limits = [quantities]struct {
 	max  int
 	unit string
@@ -32,13 +34,14 @@ var limits = [quantities]struct {
 	portCount:            {100, "ports"},
 	listenerCount:        {2000, "listeners"},
 	tlsListenerCount:     {200, "TLS listeners"},
-	certificateCount:     {5000, "certificates"},
-	certificateHostBytes: {1 << 20, "bytes of certificate names and hosts"},
-	certificateBytes:     {16 << 20, "bytes of certificates"},
+	certificateCount:     {10_000, "certificates"},
+	certificateHostBytes: {2 << 20, "bytes of certificate names and hosts"},
+	certificateBytes:     {64 << 20, "bytes of certificates"},
 	routeCount:           {50_000, "matches"},
 	tcpRouteCount:        {700, "TLS and TCP routes"},
-	serviceCount:         {5000, "Service ports"},
-	routeBytes:           {7 << 20, "bytes of routes"},
+	serviceCount:         {15_000, "Service ports"},
+	routeBytes:           {48 << 20, "bytes of routes"},
+	tcpRouteBytes:        {7 << 20, "bytes of TLS and TCP routes"},
 	fileBytes:            {32 << 20, "bytes of policies and CA certificates in routes"},
 	regexInstructions:    {950_000, "regex instructions"},
 }
@@ -68,8 +71,8 @@ func (u *usage) check(cost usage, divisor int, reason string) *problem {
 func certificateUsage(certificates ...certificate) (u usage) {
 	for _, c := range certificates {
 		u[certificateCount]++
-		u[certificateHostBytes] += len(c.certFile) + len(c.keyFile) + len(flow(c.hosts))
-		u[certificateBytes] += totalSize(c.files)
+		u[certificateHostBytes] += len(c.certFile) + len(c.keyFile) + len(hostList(c.hosts))
+		u[certificateBytes] += len(c.certPEM) + len(c.keyPEM)
 	}
 	return u
 }

@@ -24,7 +24,11 @@ const (
 	kindService          = "Service"
 	kindSecret           = "Secret"
 	kindConfigMap        = "ConfigMap"
+	kindNamespace        = "Namespace"
 )
+
+// coreKinds are the kinds of [Objects.Lookup].
+var coreKinds = []string{kindService, kindSecret, kindConfigMap, kindNamespace}
 
 type objectKey struct{ kind, namespace, name string }
 
@@ -76,14 +80,11 @@ func compareAge[T Object](a, b T) int {
 type snapshot struct {
 	// index has one entry per Service, Secret, ConfigMap and Namespace. ReferenceGrants are listed under their
 	// namespace and an empty name, and BackendTLSPolicies under the name of their Service, in order of precedence.
-	index           map[objectKey]*indexEntry
+	index           map[objectKey][]Object
+	lookup          func(kind, namespace, name string) metav1.Object // nil if index is complete
+	parts           partCache
 	previous, cache map[any]*cacheEntry
 	computing       *cacheEntry
-}
-
-type indexEntry struct {
-	objects []Object
-	used    bool
 }
 
 type cacheEntry struct {
@@ -96,16 +97,20 @@ type dependency struct {
 	objects []Object
 }
 
-func newSnapshot(objects *Objects, previous map[any]*cacheEntry) *snapshot {
+func newSnapshot(objects *Objects, last *Translator) *snapshot {
 	s := &snapshot{
-		index:    make(map[objectKey]*indexEntry, len(objects.Services)+len(objects.Secrets)+len(objects.ConfigMaps)),
-		previous: previous,
-		cache:    make(map[any]*cacheEntry, len(previous)),
+		index:    make(map[objectKey][]Object, len(last.cache)),
+		lookup:   objects.Lookup,
+		parts:    partCache{last.parts, make(map[partKey]*part, len(last.parts))},
+		previous: last.cache,
+		cache:    make(map[any]*cacheEntry, len(last.cache)),
 	}
-	addAll(s, objects.Namespaces)
-	addAll(s, objects.Services)
-	addAll(s, objects.Secrets)
-	addAll(s, objects.ConfigMaps)
+	if s.lookup == nil {
+		addAll(s, objects.Namespaces)
+		addAll(s, objects.Services)
+		addAll(s, objects.Secrets)
+		addAll(s, objects.ConfigMaps)
+	}
 	for _, grant := range slices.SortedFunc(slices.Values(objects.ReferenceGrants), compareNames) {
 		s.add(objectKey{kindReferenceGrant, grant.Namespace, ""}, grant)
 	}
@@ -125,27 +130,20 @@ func addAll[T Object](s *snapshot, objects []T) {
 	}
 }
 
-func (s *snapshot) add(key objectKey, o Object) {
-	entry := s.entry(key)
-	entry.objects = append(entry.objects, o)
-}
-
-func (s *snapshot) entry(key objectKey) *indexEntry {
-	entry := s.index[key]
-	if entry == nil {
-		entry = new(indexEntry)
-		s.index[key] = entry
-	}
-	return entry
-}
+func (s *snapshot) add(key objectKey, o Object) { s.index[key] = append(s.index[key], o) }
 
 func (s *snapshot) list(key objectKey) []Object {
-	entry := s.entry(key)
-	entry.used = true
-	if s.computing != nil {
-		s.computing.dependencies = append(s.computing.dependencies, dependency{key, entry.objects})
+	objects, known := s.index[key]
+	if !known && s.lookup != nil && slices.Contains(coreKinds, key.kind) {
+		if o, exists := s.lookup(key.kind, key.namespace, key.name).(Object); exists {
+			objects = []Object{o}
+		}
+		s.index[key] = objects
 	}
-	return entry.objects
+	if s.computing != nil {
+		s.computing.dependencies = append(s.computing.dependencies, dependency{key, objects})
+	}
+	return objects
 }
 
 // get returns the object with the given key, or nil.
@@ -209,7 +207,7 @@ func (s *snapshot) namespaceFilter(owner Object, from gatewayv1.FromNamespaces, 
 		case gatewayv1.NamespacesFromSame:
 			return name == owner.GetNamespace()
 		case gatewayv1.NamespacesFromSelector:
-			namespace := get[*corev1.Namespace](s, objectKey{kind: "Namespace", name: name})
+			namespace := get[*corev1.Namespace](s, objectKey{kind: kindNamespace, name: name})
 			return err == nil && namespace != nil && matcher.Matches(labels.Set(namespace.Labels))
 		}
 		return false

@@ -18,8 +18,8 @@ const reasonLimitExceeded = "LimitExceeded"
 // table holds the routes of one Gateway's config. Routes are added oldest first, and never change what earlier ones
 // have added, so a new route changes only its own lines.
 type table struct {
-	lines      [sectionCount][]string
-	ranks      []int // of the lines in rankedSection
+	lines      [sectionCount][]routeLine
+	tcp        []*line
 	files      map[string][]byte
 	terminated map[*listener][]string // the hosts of TLSRoutes on listeners that terminate TLS
 
@@ -33,14 +33,22 @@ type table struct {
 	pending     change
 }
 
-// Sections of the config. The catch-all routes of hosts with regexes must follow those regexes.
+// Sections of the HTTP routes. The catch-all routes of hosts with regexes must follow those regexes.
 const (
-	httpSection = iota
+	httpSection   = iota
+	rankedSection // the regex routes of Ingresses
 	catchAllSection
-	tcpSection
-	rankedSection // see [table.rankedLines]
 	sectionCount
 )
+
+// routeLine is an HTTP route in the config.
+type routeLine struct {
+	line
+	ports   []*port
+	hosts   []string // the empty host stands for all
+	isRegex bool
+	rank    int
+}
 
 type address struct {
 	port *port
@@ -87,6 +95,7 @@ func (g *gateway) placeRoutes() *table {
 		}
 		if fits || divisor == maxDivisor {
 			t.isolateListeners(g)
+			slices.SortStableFunc(t.lines[rankedSection], func(a, b routeLine) int { return cmp.Compare(a.rank, b.rank) })
 			return t
 		}
 	}
@@ -98,7 +107,8 @@ func (t *table) add(b *binding, divisor int) bool {
 	if len(b.sites) == 0 {
 		return true
 	}
-	before, rules := t.lines, b.reported()
+	linesBefore, tcpBefore := t.lines, t.tcp
+	rules := b.reported()
 	t.pending = change{slots: t.pending.slots[:0], names: t.pending.names[:0]}
 	for _, m := range rules.matches {
 		if t.pending.cost[routeBytes] <= limits[routeBytes].max {
@@ -127,7 +137,7 @@ func (t *table) add(b *binding, divisor int) bool {
 	full := t.usage.check(t.pending.cost, 1, reasonLimitExceeded)
 	fits := b.overLimit != nil || full == nil
 	if b.overLimit = cmp.Or(b.overLimit, full); b.overLimit != nil {
-		t.lines = before
+		t.lines, t.tcp = linesBefore, tcpBefore
 		for _, s := range t.pending.slots {
 			t.slots[s] = t.slots[s][:len(t.slots[s])-1]
 		}
@@ -244,34 +254,20 @@ func (t *table) addVariant(m *match, v *variant) {
 	}
 	if m.rank > 0 {
 		section = rankedSection
-		t.ranks = append(t.ranks[:len(t.lines[section])], m.rank)
 	}
-	t.addLine(section, "name: "+strconv.Quote(t.uniqueName(m.name, maxNameBytes))+", listeners: ["+strings.Join(listeners, ", ")+"]"+
-		hosts+m.keys(v.asRegex)+order+m.action.keys+v.redirect)
+
+	keys := "name: " + strconv.Quote(t.uniqueName(m.name, maxNameBytes)) +
+		", listeners: [" + strings.Join(listeners, ", ") + "]" + hosts + m.keys(v.asRegex) + order + v.redirect
+	added := routeLine{line{keys, m.action.keys}, v.ports, v.hosts, v.asRegex || m.isRegex(), m.rank}
+	t.lines[section] = append(t.lines[section], added)
+	t.pending.cost[routeBytes] += len(keys) + len(m.action.keys)
 	t.pending.cost[routeCount]++
 	t.pending.cost[regexInstructions] += m.regexSize + m.action.regexSize
 	t.pending.cost[fileBytes] += m.action.fileBytes
 }
 
-// rankedLines returns the regex routes of Ingresses in the order of their ranks.
-func (t *table) rankedLines() []string {
-	var byRank [][]string
-	for i, line := range t.lines[rankedSection] {
-		for len(byRank) <= t.ranks[i] {
-			byRank = append(byRank, nil)
-		}
-		byRank[t.ranks[i]] = append(byRank[t.ranks[i]], line)
-	}
-	return slices.Concat(byRank...)
-}
-
 // hostList formats validated hostnames, which need no escapes.
 func hostList(hosts []string) string { return `["` + strings.Join(hosts, `", "`) + `"]` }
-
-func (t *table) addLine(section int, keys string) {
-	t.lines[section] = append(t.lines[section], keys)
-	t.pending.cost[routeBytes] += len(itemStart) + len(keys) + len(itemEnd)
-}
 
 // uniqueName shortens a route name to the given length, and numbers it if it is taken.
 func (t *table) uniqueName(name string, limit int) string {
@@ -312,7 +308,7 @@ func (t *table) addStream(b *binding) (terminated []site) {
 		for chunk := range slices.Chunk(hosts[l], maxHostsPerRoute) {
 			t.addTCPRoute(b.GetNamespace()+"."+b.GetName()+"."+flow(l.Port), l.port, chunk, ssl+rules.stream)
 			if t.pending.cost[fileBytes] += totalSize(rules.files); ssl != "" {
-				t.pending.cost[routeBytes] += len(hostList(chunk)) // client_auth may repeat them
+				t.pending.cost[tcpRouteBytes] += len(hostList(chunk)) // client_auth may repeat them
 			}
 		}
 	}
@@ -329,7 +325,9 @@ func (t *table) addTCPRoute(name string, p *port, hosts []string, keys string) {
 	} else {
 		keys = ", listen: " + flow(p.number) + keys
 	}
-	t.addLine(tcpSection, "name: "+strconv.Quote(t.uniqueName(name, maxNameBytes))+keys)
+	keys = "name: " + strconv.Quote(t.uniqueName(name, maxNameBytes)) + keys
+	t.tcp = append(t.tcp, &line{keys: keys})
+	t.pending.cost[tcpRouteBytes] += len(keys)
 	t.pending.cost[tcpRouteCount]++
 }
 

@@ -12,6 +12,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 	"sigs.k8s.io/gateway-api/pkg/features"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // ControllerName is the controllerName of the GatewayClasses that PyServe implements.
@@ -42,6 +44,10 @@ type Objects struct {
 	Secrets            []*corev1.Secret
 	ConfigMaps         []*corev1.ConfigMap
 
+	// Lookup, if set, replaces Namespaces, Services, Secrets and ConfigMaps. It returns nil for a missing
+	// object. Each translation calls it for every object that the result depends on.
+	Lookup func(kind, namespace, name string) metav1.Object
+
 	// ParameterErrors has a message for each GatewayClass or Gateway whose parametersRef is invalid. The key of a
 	// class has no namespace. Such an object is not accepted.
 	ParameterErrors map[types.NamespacedName]string
@@ -63,7 +69,6 @@ type Result struct {
 	// IngressProblems has the reasons why parts of an Ingress are not served, and warnings about probable mistakes.
 	IngressProblems map[types.NamespacedName][]string
 
-	index    map[objectKey]*indexEntry
 	statuses map[objectKey]statusSource
 }
 
@@ -73,10 +78,15 @@ type Gateway struct {
 	Class  *gatewayv1.GatewayClass
 	// Accepted is false if the Gateway as a whole is invalid. The config is valid regardless.
 	Accepted bool
-	Config   []byte            // for config.Parse with config.AllowEmpty
-	Files    map[string][]byte // the files that Config references, by name
-	Digest   string            // identifies Config and Files
-	Ports    []int32           // the TCP ports to expose, sorted; the nodes listen on the same numbers
+	// Resources is what the nodes serve. It shares its unchanged messages with the previous translation.
+	// It is nil if Err is set, which is a bug in this package.
+	Resources *model.Resources
+	Err       error
+	// Config generates the equivalent config file, for config.Parse with config.AllowEmpty.
+	Config func() []byte
+	Files  map[string][]byte // the files that Config references, by name
+	Digest string            // identifies Resources
+	Ports  []int32           // the TCP ports to expose, sorted; the nodes listen on the same numbers
 }
 
 // State is the observed state of a Gateway's nodes.
@@ -100,14 +110,14 @@ type Object interface {
 // for concurrent use.
 type Translator struct {
 	cache map[any]*cacheEntry
+	parts map[partKey]*part
 }
 
 // Translate translates a snapshot.
 func (t *Translator) Translate(objects *Objects) *Result {
-	s := newSnapshot(objects, t.cache)
+	s := newSnapshot(objects, t)
 	r := &Result{
 		IngressProblems: map[types.NamespacedName][]string{},
-		index:           s.index,
 		statuses:        make(map[objectKey]statusSource, len(objects.HTTPRoutes)),
 	}
 	gateways, parents := r.addGateways(s, objects)
@@ -121,7 +131,7 @@ func (t *Translator) Translate(objects *Objects) *Result {
 		r.statuses[keyOf(policy)] = policies[policy]
 	}
 	for _, g := range gateways {
-		g.render(g.placeRoutes(), objects.Proxies[nameOf(g.Object)])
+		g.render(s, g.placeRoutes(), objects.Proxies[nameOf(g.Object)])
 		g.findHiddenRules(s)
 		g.recordAttachments(policies)
 		r.Gateways = append(r.Gateways, g.Gateway)
@@ -135,7 +145,7 @@ func (t *Translator) Translate(objects *Objects) *Result {
 			r.addIngressProblem(nameOf(route), p)
 		}
 	}
-	t.cache = s.cache
+	t.cache, t.parts = s.cache, s.parts.current
 	return r
 }
 
@@ -192,12 +202,6 @@ func (r *Result) addIngressProblem(ingress types.NamespacedName, p *problem) {
 	if p != nil && !slices.Contains(r.IngressProblems[ingress], p.message) {
 		r.IngressProblems[ingress] = append(r.IngressProblems[ingress], p.message)
 	}
-}
-
-// Uses reports whether the result depends on a Service, Secret, ConfigMap or Namespace, or on its absence.
-func (r *Result) Uses(kind, namespace, name string) bool {
-	entry := r.index[objectKey{kind, namespace, name}]
-	return entry != nil && entry.used
 }
 
 // SupportedFeatures returns the features that GatewayClasses report, sorted by name.

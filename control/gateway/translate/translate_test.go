@@ -2,6 +2,7 @@ package translate
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -92,7 +93,7 @@ func TestInvalidParametersKeepTheRoutes(t *testing.T) {
 	o.ParameterErrors = map[types.NamespacedName]string{{Name: "pyserve"}: "no ConfigMap"}
 	r := new(Translator).Translate(o)
 	if got := r.Gateways[0]; got.Accepted || got.Digest != want.Digest {
-		t.Errorf("accepted: %t, want false; config:\n%s\nwant:\n%s", got.Accepted, got.Config, want.Config)
+		t.Errorf("accepted: %t, want false; config:\n%s\nwant:\n%s", got.Accepted, got.Config(), want.Config())
 	}
 	if got, want := describe(r), "Accepted=False InvalidParameters: GatewayClass pyserve: no ConfigMap"; !strings.Contains(got, want) {
 		t.Errorf("got\n%s\nwant %q", got, want)
@@ -129,12 +130,47 @@ func TestCacheFollowsReferences(t *testing.T) {
 		step.change()
 		got, want := translator.Translate(o), new(Translator).Translate(o).Gateways[0]
 		if digest := got.Gateways[0].Digest; digest != want.Digest || digest == before.Digest {
-			t.Errorf("after %s: got\n%s\nwant\n%s\nwhich must differ from\n%s", step.name, got.Gateways[0].Config, want.Config, before.Config)
+			t.Errorf("after %s: got\n%s\nwant\n%s\nwhich must differ from\n%s", step.name, got.Gateways[0].Config(), want.Config(), before.Config())
 		}
 	}
-	r := translator.Translate(o)
-	if !r.Uses(kindConfigMap, "app", "private") || !r.Uses(kindSecret, "app", "cert") || r.Uses(kindSecret, "tenant", "good") {
-		t.Error("Uses must report exactly the referenced objects, whether they exist or not")
+
+	var used []string
+	o.Lookup = func(kind, namespace, name string) metav1.Object {
+		used = append(used, kind+" "+namespace+"/"+name)
+		return nil
+	}
+	translator.Translate(o)
+	used = nil
+	translator.Translate(o)
+	slices.Sort(used)
+	want := []string{"ConfigMap app/ca", "ConfigMap app/private", "Secret app/cert", "Service app/web"}
+	if !slices.Equal(used, want) {
+		t.Errorf("a cached translation looks up %q, want %q", used, want)
+	}
+}
+
+func TestUnchangedResourcesAreShared(t *testing.T) {
+	o := decodeObjects(t, sharedGateway)
+	addRegexRoute := func() *gatewayv1.HTTPRoute {
+		r := addNumberedRoute(o, "app")
+		path := &gatewayv1.HTTPPathMatch{Type: new(gatewayv1.PathMatchRegularExpression), Value: new("/a+")}
+		r.Spec.Rules[0].Matches = []gatewayv1.HTTPRouteMatch{{Path: path}}
+		return r
+	}
+	addRegexRoute()
+	var translator Translator
+	before := translator.Translate(o).Gateways[0].Resources
+
+	addRegexRoute().CreationTimestamp = metav1.NewTime(epoch) // it precedes the other regexes
+	g := translator.Translate(o).Gateways[0]
+	encode(t, g)
+	for name, route := range before.Routes {
+		if g.Resources.Routes[name] != route {
+			t.Errorf("route %s was parsed again", name)
+		}
+	}
+	if !maps.Equal(g.Resources.Certificates, before.Certificates) {
+		t.Error("the certificates were built again")
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
 )
 
 // mapping is a section of a config.
@@ -89,13 +90,24 @@ func check(text, root string, files map[string][]byte) error {
 }
 
 func parse(text string, files map[string][]byte) config.Problems {
-	_, problems := config.Parse([]byte(text), func(name string) ([]byte, error) {
-		if content, ok := files[name]; ok {
+	_, problems := parseWith(text, fileIn(files))
+	return problems
+}
+
+func parseWith(text string, file func(name string) ([]byte, bool)) (*model.Resources, config.Problems) {
+	return config.Parse([]byte(text), func(name string) ([]byte, error) {
+		if content, ok := file(name); ok {
 			return content, nil
 		}
 		return nil, fs.ErrNotExist
 	}, config.AllowEmpty)
-	return problems
+}
+
+func fileIn(files map[string][]byte) func(name string) ([]byte, bool) {
+	return func(name string) ([]byte, bool) {
+		content, ok := files[name]
+		return content, ok
+	}
 }
 
 // firstError returns the first error, with a key path relative to root.

@@ -21,7 +21,8 @@ rules:
       [gatewayclasses/status, gateways/status, listenersets/status, httproutes/status, grpcroutes/status, tlsroutes/status,
        tcproutes/status, backendtlspolicies/status]
     verbs: [update]
-  - {apiGroups: [""], resources: [namespaces, configmaps, pods], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [namespaces, pods], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [get, list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   # The objects that are provisioned in each Gateway's namespace. Secrets and Services are also certificates and backends.

@@ -1,0 +1,181 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+)
+
+// readerOf returns a reader for an API server that has the given objects.
+func readerOf(objects caches) reader {
+	return func(_ context.Context, key client.ObjectKey, into client.Object, _ ...client.GetOption) error {
+		found := objects.lookup(kindOf(into), key.Namespace, key.Name)
+		if found == nil {
+			return apierrors.NewNotFound(schema.GroupResource{}, key.Name)
+		}
+		reflect.ValueOf(into).Elem().Set(reflect.ValueOf(found.DeepCopyObject()).Elem())
+		return nil
+	}
+}
+
+// secretCluster has an Ingress with the Secret tls, whose content is only on the API server.
+type secretCluster struct {
+	t              *testing.T
+	cached, stored caches
+	translator     *translator
+	version        int
+	outage         error
+
+	mu    sync.Mutex
+	reads []string
+}
+
+const tlsIngress = `{kind: Ingress, metadata: {name: web, uid: in, generation: 1}, spec: {ingressClassName: pyserve,
+	tls: [{hosts: [web.example], secretName: tls}], rules: [{host: web.example, http: {paths: [{path: /, pathType: Prefix,
+	backend: {service: {name: web, port: {number: 80}}}}]}}]}}`
+
+func newSecretCluster(t *testing.T) *secretCluster {
+	c := &secretCluster{t: t, stored: cachesWith(t), cached: cachesWith(t, ourClass, tlsIngress,
+		`{kind: Gateway, metadata: {name: gw, uid: gw}, spec: {gatewayClassName: pyserve, listeners: [
+			{name: https, port: 443, protocol: HTTPS, tls: {options: {pyserve.io/ingress-certificates: "true"}}}]}}`,
+		`{kind: IngressClass, metadata: {name: pyserve}, spec: {controller: pyserve.io/gateway,
+			parameters: {apiGroup: gateway.networking.k8s.io, kind: Gateway, namespace: ns, name: gw}}}`)}
+	c.translator = translatorOf(t, c.cached, c.read)
+	return c
+}
+
+func (c *secretCluster) read(ctx context.Context, key client.ObjectKey, into client.Object, _ ...client.GetOption) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reads = append(c.reads, key.Name)
+	if c.outage != nil {
+		return c.outage
+	}
+	return readerOf(c.stored)(ctx, key, into)
+}
+
+// putSecret stores a Secret with a new certificate, and returns the certificate.
+func (c *secretCluster) putSecret(name string) string {
+	c.version++
+	pair := certtest.New(c.t).Issue(c.t, "web.example")
+	meta := metav1.ObjectMeta{Namespace: "ns", Name: name, ResourceVersion: fmt.Sprint(c.version)}
+	secret := &corev1.Secret{ObjectMeta: meta, Data: map[string][]byte{"tls.crt": pair.ChainPEM, "tls.key": pair.KeyPEM}}
+	if err := errors.Join(c.stored["Secret"].Add(secret), c.cached["Secret"].Add(&corev1.Secret{ObjectMeta: meta})); err != nil {
+		c.t.Fatal(err)
+	}
+	return string(pair.ChainPEM)
+}
+
+// expect translates, and checks the served certificate and the objects that were read.
+func (c *secretCluster) expect(certificate string, reads ...string) *snapshot {
+	c.t.Helper()
+	c.reads = nil
+	s, err := c.translator.translate(c.t.Context())
+	if s == nil || !errors.Is(err, c.outage) {
+		c.t.Fatalf("got the snapshot %v and the error %v, want a snapshot and the error %v", s, err, c.outage)
+	}
+	if got := string(s.targets["gw"].Resources.Certificates["default"].GetChainPem()); got != certificate {
+		c.t.Errorf("certificate = %q, want %q", got, certificate)
+	}
+	if !slices.Equal(c.reads, reads) {
+		c.t.Errorf("reads = %q, want %q", c.reads, reads)
+	}
+	return s
+}
+
+func TestOnlyUsedSecretsAreLoaded(t *testing.T) {
+	c := newSecretCluster(t)
+	c.putSecret("unused")
+	s := c.expect("")
+	for r, want := range map[reference]bool{
+		{"Secret", "ns", "tls"}: true, {"Service", "ns", "web"}: true,
+		{"Secret", "ns", "unused"}: false, {"Service", "ns", "unused"}: false,
+	} {
+		if got := s.uses(r); got != want {
+			t.Errorf("uses(%v) = %v, want %v", r, got, want)
+		}
+	}
+
+	created := c.putSecret("tls")
+	c.expect(created, "tls")
+	c.expect(created)
+	c.expect(c.putSecret("tls"), "tls")
+
+	if err := c.cached["Ingress"].Delete(parse(t, tlsIngress)); err != nil {
+		t.Fatal(err)
+	}
+	c.expect("")
+	if loaded := c.translator.contents.loaded; len(loaded) > 0 {
+		t.Errorf("%d unused objects are still loaded", len(loaded))
+	}
+}
+
+func TestUnreadableSecretIsNotMissing(t *testing.T) {
+	c := newSecretCluster(t)
+	first := c.putSecret("tls")
+	c.outage = errors.New("connection refused")
+	if s, err := c.translator.translate(t.Context()); s != nil || !errors.Is(err, c.outage) {
+		t.Fatalf("got the snapshot %v and the error %v, want only the API server's error", s, err)
+	}
+	c.outage = nil
+	c.expect(first, "tls")
+
+	renewed := c.putSecret("tls")
+	c.outage = errors.New("connection refused")
+	c.expect(first, "tls")
+	c.outage = nil
+	c.expect(renewed, "tls")
+}
+
+func TestSecretDeletedBeforeItIsReadIsMissing(t *testing.T) {
+	c := newSecretCluster(t)
+	c.putSecret("tls")
+	c.stored = cachesWith(t)
+	c.expect("", "tls")
+	c.expect(c.putSecret("tls"), "tls")
+}
+
+func TestStatusUpdateIsNotTranslatedAgain(t *testing.T) {
+	c := newSecretCluster(t)
+	before := c.expect("").ingresses[0].Ingress
+	put(t, c.cached, tlsIngress)
+	if after := c.expect("").ingresses[0].Ingress; after != before {
+		t.Error("the new version of the Ingress was converted")
+	}
+
+	annotated := put(t, c.cached, tlsIngress)
+	annotated.SetAnnotations(map[string]string{"a": "b"})
+	if after := c.expect("").ingresses[0].Ingress; after != annotated {
+		t.Error("the annotated Ingress was not converted")
+	}
+}
+
+func TestMetadataIsListedInTrimmedPages(t *testing.T) {
+	list := inTrimmedPages(func(_ context.Context, o metav1.ListOptions) (runtime.Object, error) {
+		if o.Limit == 0 || o.ResourceVersion != "" {
+			t.Errorf("the API server would send all objects at once for %+v", o)
+		}
+		meta := metav1.ObjectMeta{Annotations: map[string]string{corev1.LastAppliedConfigAnnotation: "content"}}
+		return &metav1.PartialObjectMetadataList{Items: []metav1.PartialObjectMetadata{{ObjectMeta: meta}}}, nil
+	})
+	page, err := list(t.Context(), metav1.ListOptions{ResourceVersion: "7"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := page.(*metav1.PartialObjectMetadataList).Items[0].Annotations; got != nil {
+		t.Errorf("annotations = %v, want none", got)
+	}
+}
