@@ -24,8 +24,8 @@ spec:
 	}
 	g := new(Translator).Translate(o).Gateways[0]
 	for _, want := range []string{"tls_offloaded: true", "drain: 300s"} {
-		if strings.Count(string(g.Config), want) != 1 {
-			t.Errorf("want %q once in:\n%s", want, g.Config)
+		if strings.Count(string(g.Config()), want) != 1 {
+			t.Errorf("want %q once in:\n%s", want, g.Config())
 		}
 	}
 
