@@ -11,7 +11,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/credentials"
@@ -31,10 +30,10 @@ type Rule struct {
 	// IssuerHeader, VerifyHeader and CertificateHeader are the optional headers. They are empty if the mode is off.
 	IssuerHeader, VerifyHeader, CertificateHeader string
 
-	maxDepth int // the maximum number of intermediate CAs
-	hosts    []string
-	anchors  map[string]bool // the CAs, in DER
-	revoked  credentials.Revocations
+	maxIssuers int // intermediate CAs plus the trusted CA; 0 means no limit
+	hosts      []string
+	anchors    map[string]bool // the CAs, in DER
+	revoked    credentials.Revocations
 }
 
 // NewRule compiles an entry. Errors start with the invalid config key.
@@ -51,10 +50,9 @@ func NewRule(entry *resourcev1.ClientAuthRule) (*Rule, error) {
 		r.Mode = tls.RequireAndVerifyClientCert
 	}
 	r.ID = sha256.Sum256(fmt.Appendf(nil, "%d\n%s%s", settings.GetMode(), settings.GetCaPem(), entry.GetCrlPem()))
-	r.maxDepth = math.MaxInt
 	if settings.VerifyDepth != nil {
-		r.maxDepth = int(settings.GetVerifyDepth())
-		r.ID = sha256.Sum256(fmt.Appendf(r.ID[:], "%d", r.maxDepth))
+		r.maxIssuers = int(settings.GetVerifyDepth()) + 1
+		r.ID = sha256.Sum256(fmt.Appendf(r.ID[:], "%d", r.maxIssuers))
 	}
 	r.IssuerHeader, r.VerifyHeader = settings.GetIssuerHeader(), settings.GetVerifyHeader()
 	r.CertificateHeader = settings.GetCertificateHeader()
@@ -102,7 +100,7 @@ func (r *Rule) Verify(chains [][]*x509.Certificate) error {
 			}
 			switch {
 			case !r.anchors[string(c.Raw)] || err == nil:
-			case i-1 > r.maxDepth:
+			case r.maxIssuers > 0 && i > r.maxIssuers:
 				err = errTooDeep
 			default:
 				err = nil
