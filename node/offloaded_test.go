@@ -49,3 +49,23 @@ func TestOffloadedListenerCountsAsHTTPS(t *testing.T) {
 		}
 	}
 }
+
+func TestOffloadedListenerDoesNotRedirectToHTTPS(t *testing.T) {
+	n := newTCPNode(t, Options{})
+	n.applyf(`server:
+  listeners: [{name: plain, port: 80, default: true}, {name: offloaded, port: 443, default: true, tls_offloaded: true}]
+  reverse_proxy: [{respond: {status: 200}, https: {redirect: true}}]`)
+
+	for listener, want := range map[string]int{"plain": http.StatusPermanentRedirect, "offloaded": http.StatusOK} {
+		conn := n.dial(listener)
+		io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+		response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil {
+			t.Fatalf("%s: %v", listener, err)
+		}
+		response.Body.Close()
+		if response.StatusCode != want {
+			t.Errorf("%s: status %d, want %d", listener, response.StatusCode, want)
+		}
+	}
+}
