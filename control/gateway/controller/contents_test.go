@@ -33,7 +33,7 @@ func readerOf(objects caches) reader {
 
 // secretCluster has an Ingress with the Secret tls, whose content is only on the API server.
 type secretCluster struct {
-	t              *testing.T
+	t              testing.TB
 	cached, stored caches
 	translator     *translator
 	version        int
@@ -47,7 +47,7 @@ const tlsIngress = `{kind: Ingress, metadata: {name: web, uid: in, generation: 1
 	tls: [{hosts: [web.example], secretName: tls}], rules: [{host: web.example, http: {paths: [{path: /, pathType: Prefix,
 	backend: {service: {name: web, port: {number: 80}}}}]}}]}}`
 
-func newSecretCluster(t *testing.T) *secretCluster {
+func newSecretCluster(t testing.TB) *secretCluster {
 	c := &secretCluster{t: t, stored: cachesWith(t), cached: cachesWith(t, ourClass, tlsIngress,
 		`{kind: Gateway, metadata: {name: gw, uid: gw}, spec: {gatewayClassName: pyserve, listeners: [
 			{name: https, port: 443, protocol: HTTPS, tls: {options: {pyserve.io/ingress-certificates: "true"}}}]}}`,
@@ -68,9 +68,11 @@ func (c *secretCluster) read(ctx context.Context, key client.ObjectKey, into cli
 }
 
 // putSecret stores a Secret with a new certificate, and returns the certificate.
-func (c *secretCluster) putSecret(name string) string {
+func (c *secretCluster) putSecret(name string) string { return c.putSecretFor(name, "web.example") }
+
+func (c *secretCluster) putSecretFor(name, host string) string {
 	c.version++
-	pair := certtest.New(c.t).Issue(c.t, "web.example")
+	pair := certtest.New(c.t).Issue(c.t, host)
 	meta := metav1.ObjectMeta{Namespace: "ns", Name: name, ResourceVersion: fmt.Sprint(c.version)}
 	secret := &corev1.Secret{ObjectMeta: meta, Data: map[string][]byte{"tls.crt": pair.ChainPEM, "tls.key": pair.KeyPEM}}
 	if err := errors.Join(c.stored["Secret"].Add(secret), c.cached["Secret"].Add(&corev1.Secret{ObjectMeta: meta})); err != nil {

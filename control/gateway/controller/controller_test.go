@@ -14,7 +14,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // parse decodes an object. Its namespace is "ns" unless it is a class.
-func parse(t *testing.T, text string) client.Object {
+func parse(t testing.TB, text string) client.Object {
 	t.Helper()
 	var header metav1.TypeMeta
 	if err := yaml.Unmarshal([]byte(text), &header); err != nil {
@@ -37,7 +37,7 @@ func parse(t *testing.T, text string) client.Object {
 }
 
 // cachesWith returns the stores that informers would have filled with the objects.
-func cachesWith(t *testing.T, objects ...string) caches {
+func cachesWith(t testing.TB, objects ...string) caches {
 	t.Helper()
 	c := caches{}
 	for _, k := range kinds {
@@ -49,7 +49,7 @@ func cachesWith(t *testing.T, objects ...string) caches {
 	return c
 }
 
-func put(t *testing.T, c caches, text string) client.Object {
+func put(t testing.TB, c caches, text string) client.Object {
 	t.Helper()
 	object := parse(t, text)
 	if err := c[kindOf(object)].Add(object); err != nil {

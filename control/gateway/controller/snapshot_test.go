@@ -33,7 +33,7 @@ func snapshotOf(t *testing.T, c caches) *snapshot {
 	return s
 }
 
-func translatorOf(t *testing.T, c caches, read reader) *translator {
+func translatorOf(t testing.TB, c caches, read reader) *translator {
 	t.Helper()
 	defaults, err := provision.ParseDefaults(`{image: {repository: pyserve, tag: test, pullPolicy: Never}, accessLog: none,
 		service: {type: LoadBalancer, externalTrafficPolicy: Local, ipFamilyPolicy: SingleStack}}`)

@@ -93,7 +93,7 @@ func TestPolicyOptionsMeanTheSameAsInAConfigFile(t *testing.T) {
 		"circuit_breaker: {max_requests: 5}", "http2: true", "http2: auto", "http2: no", "send_proxy_protocol: off",
 		"grpc_web: yes", "buffering: {max_bytes: 9}", "cors: {origins: ['*'], credentials: no}", "security_headers: true",
 		"fault: {abort: 503, percent: 10}", "rewrite: {regex: '^/a/(.*)', to: '/{1}'}",
-		"preserve_host: no", "rewrite_redirects: off",
+		"preserve_host: no", "rewrite_redirects: off", "https: {redirect: 308}",
 	} {
 		name, value, _ := strings.Cut(option, ": ")
 		expectPolicy(t, corev1.ConfigMap{Data: map[string]string{name: value}}, option)
