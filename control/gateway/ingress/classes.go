@@ -47,10 +47,11 @@ func ParseConfig(text, namespace string) (*Config, error) {
 	if err := yaml.UnmarshalStrict([]byte(text), c); err != nil {
 		return nil, err
 	}
-	return c, c.validate()
+	return c, c.Validate()
 }
 
-func (c *Config) validate() error {
+// Validate returns an error if the values are invalid, or contradict each other.
+func (c *Config) Validate() error {
 	names := map[string]string{
 		"defaultSSLCertificate": c.DefaultSSLCertificate, "defaultBackendService": c.DefaultBackendService,
 	}

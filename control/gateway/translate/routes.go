@@ -177,6 +177,10 @@ func (a *attachment) notAccepted() *problem {
 	return cmp.Or(a.rejected, a.binding.overLimit)
 }
 
+func (a *attachment) hasFailed() bool {
+	return a.binding.overLimit != nil || a.binding.reported().invalid != nil || a.binding.reported().invalidHostname != nil
+}
+
 // problems returns everything that is wrong with a route; some items may be nil.
 func (r *route) problems() (all []*problem) {
 	for _, a := range r.attachments {

@@ -69,6 +69,9 @@ type Result struct {
 	// IngressProblems has the reasons why parts of an Ingress are not served, and warnings about probable mistakes.
 	IngressProblems map[types.NamespacedName][]string
 
+	// IngressFailures has the Ingresses with a rule that is invalid, or beyond a limit.
+	IngressFailures map[types.NamespacedName]bool
+
 	statuses map[objectKey]statusSource
 }
 
@@ -118,6 +121,7 @@ func (t *Translator) Translate(objects *Objects) *Result {
 	s := newSnapshot(objects, t)
 	r := &Result{
 		IngressProblems: map[types.NamespacedName][]string{},
+		IngressFailures: map[types.NamespacedName]bool{},
 		statuses:        make(map[objectKey]statusSource, len(objects.HTTPRoutes)),
 	}
 	gateways, parents := r.addGateways(s, objects)
@@ -140,6 +144,9 @@ func (t *Translator) Translate(objects *Objects) *Result {
 		if route.ingress == nil {
 			r.statuses[keyOf(route.Object)] = route
 			continue
+		}
+		if slices.ContainsFunc(route.attachments, (*attachment).hasFailed) {
+			r.IngressFailures[nameOf(route)] = true
 		}
 		for _, p := range route.problems() {
 			r.addIngressProblem(nameOf(route), p)

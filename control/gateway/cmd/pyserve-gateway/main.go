@@ -49,10 +49,18 @@ type flags struct {
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process
-	if err := newCommand(os.LookupEnv).ExecuteContext(ctx); err != nil {
-		fmt.Fprintln(os.Stderr, "pyserve-gateway:", err)
-		os.Exit(1)
+	err := newCommand(os.LookupEnv).ExecuteContext(ctx)
+	if err == nil {
+		return
 	}
+
+	if !errors.Is(err, errRefused) {
+		fmt.Fprintln(os.Stderr, "pyserve-gateway:", err)
+	}
+	if errors.As(err, new(checkError)) {
+		os.Exit(2)
+	}
+	os.Exit(1)
 }
 
 func newCommand(lookupEnv func(string) (string, bool)) *cobra.Command {
@@ -78,6 +86,9 @@ Each flag has an environment variable, such as PYSERVE_LOG_LEVEL for --log-level
 			return o.run(cmd.Context(), options)
 		},
 	}
+	cmd.CompletionOptions.DisableDefaultCmd = true
+	cmd.AddCommand(newCheckCommand())
+
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.StringVar(&o.namespace, "namespace", "", "namespace of the Lease for leader election (required)")
