@@ -4,19 +4,17 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"io"
-	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"go.uber.org/goleak"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 	"sigs.k8s.io/yaml"
 
@@ -42,12 +40,17 @@ type cluster struct {
 	result     *translate.Result
 	reports    []ingress.Report
 	node       *node.Node
+	resources  *model.Resources // that the node serves
 	revision   uint64
 	clock      int64
+
+	servers map[string][]*httptest.Server // by Service, and port unless that is http
+	client  *tls.Config                   // of requests; nil for no certificate, and the URL's host as SNI
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t}
+	c := &cluster{t: t, servers: map[string][]*httptest.Server{}}
+	c.objects.Proxies = map[types.NamespacedName]translate.Proxies{}
 	c.objects.GatewayClasses = append(c.objects.GatewayClasses,
 		object[gatewayv1.GatewayClass](c, "/pyserve", `spec: {controllerName: pyserve.io/gateway}`))
 	c.objects.Gateways = append(c.objects.Gateways, object[gatewayv1.Gateway](c, "system/ingress", `
@@ -78,6 +81,7 @@ func object[T any, P interface {
 	c.clock++
 	o.SetNamespace(namespace)
 	o.SetName(name)
+	o.SetUID(types.UID(strconv.FormatInt(c.clock, 10)))
 	o.SetCreationTimestamp(metav1.Unix(c.clock, 0))
 	return o
 }
@@ -190,21 +194,8 @@ func (c *cluster) serve() {
 			n.Stop(ctx)
 		})
 	}
-	started := make(map[string]bool)
-	for _, pool := range resources.Pools {
-		for _, b := range pool.GetBackends() {
-			if key := model.DiscoveryKey(b); key != "" && !started[key] {
-				started[key] = true
-				text := strings.TrimSuffix(b.GetKubernetes().GetName()+":"+b.GetKubernetes().GetPort(), ":http")
-				server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-					w.Header().Set("Received", r.Host+r.RequestURI)
-					io.WriteString(w, text)
-				}))
-				t.Cleanup(server.Close)
-				c.node.SetEndpoints(key, []model.Endpoint{{Address: server.Listener.Addr().String()}})
-			}
-		}
-	}
+	c.resources = resources
+	resources = c.connect(resources)
 	encoded, err := bundle.Encode(resources)
 	if err != nil {
 		t.Fatal(err)
@@ -215,43 +206,6 @@ func (c *cluster) serve() {
 		t.Fatal(err)
 	}
 	c.node.Apply(generation)
-}
-
-// get sends a request for a URL to the node, over HTTP/2 for https. It returns the backend's text, or else the status.
-func (c *cluster) get(url string, header ...string) (string, *http.Response) {
-	t := c.t
-	t.Helper()
-	request, err := http.NewRequest(http.MethodGet, url, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for pair := range slices.Chunk(header, 2) {
-		request.Header.Set(pair[0], pair[1])
-	}
-	transport := &http.Transport{ForceAttemptHTTP2: true,
-		TLSClientConfig: &tls.Config{ServerName: request.URL.Hostname(), InsecureSkipVerify: true}}
-	defer transport.CloseIdleConnections()
-	request.URL.Host = ""
-	for _, l := range c.node.Listeners() {
-		if l.Tls == (request.URL.Scheme == "https") {
-			request.URL.Host = l.Listen
-		}
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	response, err := transport.RoundTrip(request.WithContext(ctx))
-	if err != nil {
-		t.Fatalf("%s: %v", url, err)
-	}
-	defer response.Body.Close()
-	body, err := io.ReadAll(response.Body)
-	if err != nil {
-		t.Fatalf("%s: %v", url, err)
-	}
-	if response.StatusCode != http.StatusOK {
-		return strconv.Itoa(response.StatusCode), response
-	}
-	return string(body), response
 }
 
 // expect checks requests of the form "URL RESULT", with a result as in get. The default scheme is http.
