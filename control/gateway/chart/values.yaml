@@ -35,7 +35,7 @@ nodes:
     requests: {cpu: 100m, memory: 64Mi}
     limits: {memory: 512Mi}
   service:
-    type: LoadBalancer
+    type: "" # default: LoadBalancer. With ingress.classes, there is no default
     annotations: {}
     externalTrafficPolicy: Local # preserves client addresses
     ipFamilyPolicy: SingleStack
@@ -76,3 +76,15 @@ ingress:
   tlsOffloaded: false # the load balancer terminates TLS, and sends plain HTTP to port 443
   tcpListeners: [] # further ports for TCPRoutes, such as {port: 22}
   nodes: {} # overrides for this Gateway's nodes, as in a Gateway's parametersRef
+
+  compatibility: none # nginx: the annotations, defaults and matching of ingress-nginx
+  # The remaining values require it. "pyserve-gateway check" prints them for an installation of ingress-nginx.
+  classes: [] # also serve these classes, all at one address; requires nginxConfig and nodes.service.type
+  publishStatus: false # write PyServe's address into the Ingress objects of those classes
+  nginxConfig: "" # NAMESPACE/NAME of ingress-nginx's ConfigMap, or none
+  externalNames: false # whether ExternalName Services may be backends
+  # These correspond to flags of ingress-nginx.
+  sslPassthrough: false
+  watchIngressWithoutClass: false
+  defaultSSLCertificate: "" # NAMESPACE/NAME of a Secret
+  defaultBackendService: "" # NAMESPACE/NAME of a Service

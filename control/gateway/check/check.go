@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
@@ -142,7 +141,7 @@ func (r *run) predict(c *controller, config ingress.Config) (results []Ingress) 
 	converter := &ingress.Converter{Config: config}
 	objects := gatewayObjects(config.Gateway)
 	reports := converter.Convert(objects, nil, c.ingresses, r.objects.lookup)
-	objects.Secrets = all[*corev1.Secret](r.objects)
+	objects.Lookup = r.objects.lookup
 	translated := new(translate.Translator).Translate(objects)
 	if unread := converter.Settings().Unread; len(unread) > 0 {
 		r.notef("These settings of %s have no effect on PyServe: %s.", config.NginxConfig, strings.Join(unread, ", "))

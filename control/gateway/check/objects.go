@@ -74,7 +74,7 @@ func nameOf(o metav1.Object) string { return o.GetNamespace() + "/" + o.GetName(
 func (o *Objects) lookup(kind, namespace, name string) metav1.Object {
 	key := objectKey{kind, namespace, name}
 	object, known := o.byKey[key]
-	if known || o.get == nil || kind == "Service" {
+	if known || o.get == nil || kind != "Secret" && kind != "ConfigMap" {
 		return object
 	}
 

@@ -15,6 +15,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/pyserve/pyserve/cluster/testenv"
 	table "github.com/pyserve/pyserve/control/gateway/nginx"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
@@ -247,7 +248,7 @@ func forwardAuth(c *cluster) {
 
 func clientCertificates(c *cluster) {
 	ca, foreign := certtest.New(c.t), certtest.New(c.t)
-	alice, bob, revoked := ca.Issue(c.t, "alice"), ca.Issue(c.t, "bob"), ca.Issue(c.t, "eve")
+	alice, revoked := ca.Issue(c.t, "alice"), ca.Issue(c.t, "eve")
 	c.data("ns/ca", map[string][]byte{"ca.crt": ca.PEM, "ca.crl": ca.Revoke(c.t, time.Now().AddDate(1, 0, 0), revoked)})
 	const secret = "auth-tls-secret=ns/ca"
 	c.site("required")
@@ -256,7 +257,8 @@ func clientCertificates(c *cluster) {
 	c.site("optional", secret, "auth-tls-verify-client=optional")
 	c.site("unverified", secret, "auth-tls-verify-client=optional_no_ca")
 	c.site("off", secret, "auth-tls-verify-client=off")
-	c.site("named", secret, "auth-tls-match-cn=CN=(alice|carol)")
+	c.site("named", secret, "auth-tls-match-cn=CN=(test|carol)")
+	c.site("other", secret, "auth-tls-match-cn=CN=carol")
 	c.annotated("wildcard", rules(rule("*.a.com", "Prefix / app")), secret)
 	c.site("public.a.com")
 	c.serve()
@@ -264,22 +266,20 @@ func clientCertificates(c *cluster) {
 
 	c.expect("https://required/ failed", "https://x.a.com/ failed", "https://public.a.com/ app", "https://off/ app")
 	c.expectHeaders(c.expectWith("https://optional/", "app", subject[1:], "CN=alice", verify[1:], "SUCCESS"), subject, "", verify, "NONE")
-	c.expectWith("named/", "403", subject[1:], "CN=alice")
+	c.expectWith("named/", "403", subject[1:], "CN=carol")
 	c.client = &tls.Config{ServerName: "public.a.com"}
 	c.expect("https://required/ 421", "https://x.a.com/ 421")
 
 	c.client = &tls.Config{Certificates: []tls.Certificate{alice.TLS}}
 	response := c.expectWith("https://required/", "app")
-	c.expectHeaders(response, subject, "CN=alice", verify, "SUCCESS")
+	c.expectHeaders(response, subject, "CN=test certificate", verify, "SUCCESS")
 	if got := sent(response, "Ssl-Client-Cert"); !strings.HasPrefix(got, "-----BEGIN%20CERTIFICATE") {
 		c.t.Errorf("the backend got the certificate %q", got)
 	}
-	c.expect("https://named/ app", "https://x.a.com/ app")
+	c.expect("https://named/ app", "https://other/ 403", "https://x.a.com/ app")
 	c.client.ServerName = "named"
 	c.expect("https://x.a.com/ app")
 
-	c.client = &tls.Config{Certificates: []tls.Certificate{bob.TLS}}
-	c.expect("https://named/ 403", "https://required/ app")
 	c.client = &tls.Config{Certificates: []tls.Certificate{revoked.TLS}}
 	c.expect("https://required/ failed")
 	c.client = &tls.Config{Certificates: []tls.Certificate{foreign.Issue(c.t, "alice").TLS}}
@@ -567,8 +567,8 @@ func passthrough(c *cluster) {
 }
 
 func otherBackends(c *cluster) {
-	copies := make(chan string, 1)
-	c.start("mirror", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { copies <- r.RequestURI }), nil)
+	var copied atomic.Value
+	c.start("mirror", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { copied.Store(r.RequestURI) }), nil)
 	c.services("ns/empty")
 	c.servers["empty"] = nil
 	c.objects.Services = append(c.objects.Services,
@@ -579,9 +579,7 @@ func otherBackends(c *cluster) {
 	c.serve()
 
 	c.expect("backup/ canary", "backup/app app", "mirrored/x?q=1 app", "external/ 503")
-	if got := <-copies; got != "/x?q=1" {
-		c.t.Errorf("the mirror got %s, want /x?q=1", got)
-	}
+	testenv.Eventually(c.t, "the mirror gets a copy", func() bool { return copied.Load() == "/x?q=1" })
 
 	c.restart()
 	c.converter.Config.ExternalNames = true

@@ -65,6 +65,7 @@ func (c *Converter) Convert(objects *translate.Objects, classes []*networkingv1.
 	}
 	c.conversions = make(map[conversionID]*conversion, len(p.reports))
 	objects.IngressRoutes, objects.IngressCertificates, objects.IngressGateways = nil, nil, nil
+	c.global.owner = p.gateways[c.Config.Gateway]
 	c.global.update(&c.Config, p.reports, lookup)
 
 	p.convertAll()

@@ -8,8 +8,10 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 
 	"github.com/pyserve/pyserve/control/gateway/nginx"
 )
@@ -38,8 +40,9 @@ type globalSettings struct {
 	settings   *nginx.Settings
 	source     *corev1.ConfigMap // of settings; nil for the defaults
 	served     servedSet
-	unreadable string            // the name of the ConfigMap, if it is missing
-	stored     *corev1.ConfigMap // the copy in the cluster, or nil
+	unreadable string             // the name of the ConfigMap, if it is missing
+	owner      *gatewayv1.Gateway // of the copy; nil if it does not exist
+	stored     *corev1.ConfigMap  // the copy in the cluster, or nil
 }
 
 // update reads the settings. reports are sorted by age.
@@ -91,11 +94,19 @@ func newServedSet(reports []Report) (s servedSet) {
 
 // refusal returns why an Ingress must not be served for lack of the settings, or "".
 func (g *globalSettings) refusal(r *Report) string {
-	if g.unreadable == "" || !r.foreign || g.served.has(r) {
+	if g.unreadable == "" || !r.foreign || g.served.has(r) || g.source != nil && isSolver(r.Ingress) {
 		return ""
 	}
 	return "the ConfigMap " + g.unreadable + " does not exist, and its settings may restrict access; " +
 		"restore it, or change the chart value ingress.nginxConfig"
+}
+
+// isSolver reports whether an Ingress only answers ACME challenges, which served Ingresses need for their renewals.
+func isSolver(in *networkingv1.Ingress) bool {
+	isOther := func(p networkingv1.HTTPIngressPath) bool { return !strings.HasPrefix(p.Path, nginx.ChallengePath+"/") }
+	return in.Spec.DefaultBackend == nil && !slices.ContainsFunc(in.Spec.Rules, func(rule networkingv1.IngressRule) bool {
+		return rule.HTTP == nil || slices.ContainsFunc(rule.HTTP.Paths, isOther)
+	})
 }
 
 func (g *globalSettings) warn(r *Report) {
@@ -114,7 +125,7 @@ func (c *Converter) Settings() *nginx.Settings { return c.global.settings }
 // CopyUpdate returns the ConfigMap [CopyName] if it must be created or updated after the last conversion, or nil.
 func (c *Converter) CopyUpdate() *corev1.ConfigMap {
 	g := &c.global
-	if g.source == nil {
+	if g.source == nil || g.owner == nil {
 		return nil
 	}
 	served, _ := json.Marshal(g.served) // these types always convert
@@ -124,6 +135,9 @@ func (c *Converter) CopyUpdate() *corev1.ConfigMap {
 
 	update := &corev1.ConfigMap{Data: g.source.Data, BinaryData: map[string][]byte{servedKey: served}}
 	update.Namespace, update.Name = c.Config.Gateway.Namespace, CopyName
+	update.OwnerReferences = []metav1.OwnerReference{{
+		APIVersion: gatewayv1.GroupVersion.String(), Kind: "Gateway", Name: g.owner.Name, UID: g.owner.UID,
+	}}
 	if ignored := g.source.Annotations[nginx.IgnoreAnnotation]; ignored != "" {
 		update.Annotations = map[string]string{nginx.IgnoreAnnotation: ignored}
 	}

@@ -176,9 +176,10 @@ func TestMissingSettings(t *testing.T) {
 	// ingress-nginx is uninstalled, within the second in which the last served Ingress was created.
 	c.removeSettings()
 	c.foreign("new", "nginx").CreationTimestamp = last.CreationTimestamp
+	c.ingress("ns/solver", rules(rule("old", "Exact /.well-known/acme-challenge/t app"))).Spec.IngressClassName = new("nginx")
 	for range 2 {
 		c.serve()
-		c.expect("old/ 308", "https://old/ app", "https://last/ app", "https://new/ 503")
+		c.expect("old/ 308", "https://old/ app", "https://last/ app", "https://new/ 503", "old/.well-known/acme-challenge/t app")
 		c.restart()
 	}
 

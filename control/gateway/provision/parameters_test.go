@@ -37,6 +37,7 @@ func chartDefaults(t testing.TB) *Parameters {
 	values := readTree(t, "../chart/values.yaml")
 	nodes := values["nodes"].(map[string]any)
 	nodes["image"] = merge(values["image"].(map[string]any), map[string]any{"tag": "1.2.3"})
+	nodes["service"].(map[string]any)["type"] = "LoadBalancer"
 	text, err := yaml.Marshal(nodes)
 	if err != nil {
 		t.Fatal(err)

@@ -49,6 +49,9 @@ spec:
             # With a ConfigMap, invalid values of a failed upgrade would also keep the old pods from restarting.
             - name: PYSERVE_PARAMETERS
               value: | {{- include "pyserve.parameters" . | replace "$" "$$" | nindent 16 }}
+            {{- with include "pyserve.ingressConfig" . }}
+            - {name: PYSERVE_INGRESS_CONFIG, value: {{ quote . }}}
+            {{- end }}
           ports:
             - {name: grpc, containerPort: 7400}
             - {name: admin, containerPort: 7401}

@@ -53,6 +53,11 @@ metadata:
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [pyserve-gateway], verbs: [get, update]}
+  {{- if and .Values.ingress.nginxConfig (ne (toString .Values.ingress.nginxConfig) "none") }}
+  # The copy of ingress-nginx's settings.
+  - {apiGroups: [""], resources: [configmaps], verbs: [create]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [pyserve-nginx-config], verbs: [update]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
