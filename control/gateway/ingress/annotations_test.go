@@ -331,8 +331,8 @@ func cors(c *cluster) {
 	c.expectHeaders(preflight("any", "DELETE", "authorization", "204"), origin, "*", credentials, "")
 	c.expectWith("https://any/", "403", "Authorization", ann)
 	c.expectHeaders(preflight("listed", "PUT", "x-key", "204"), origin, "https://a.example", credentials, "true",
-		"Access-Control-Max-Age", "600", "Access-Control-Allow-Headers", "X-Key", "Access-Control-Allow-Methods", "GET, HEAD, POST, PUT")
-	c.expectHeaders(c.expectWith("listed/", "app", "Origin", "https://a.example"), "Access-Control-Expose-Headers", "X-Id")
+		"Access-Control-Max-Age", "600", "Access-Control-Allow-Headers", "x-key", "Access-Control-Allow-Methods", "GET, HEAD, POST, PUT")
+	c.expectHeaders(c.expectWith("listed/", "app", "Origin", "https://a.example"), "Access-Control-Expose-Headers", "x-id")
 	c.expectHeaders(c.expectWith("listed/", "app", "Origin", "https://b.example"), origin, "")
 	c.expectHeaders(c.expectWith("anonymous/", "app", "Origin", "https://a.example"), origin, "https://a.example", credentials, "")
 	preflight("disabled", "PUT", "x-key", "app")
@@ -361,11 +361,11 @@ func bodySize(c *cluster) {
 func timeouts(c *cluster) {
 	c.start("app", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }), nil)
 	c.site("short", "proxy-read-timeout=1", "proxy-send-timeout=7", "proxy-connect-timeout=3600")
-	c.site("invalid", "proxy-read-timeout=1800s")
+	c.site("invalid", "proxy-read-timeout=1800s", "proxy-connect-timeout=9")
 	c.serve()
 
 	c.expect("short/ 504")
-	for name, want := range map[string]string{"short": "10m0s 1s 7s", "invalid": "5s 1m0s 1m0s"} {
+	for name, want := range map[string]string{"short": "10m0s 1s 7s", "invalid": "9s 1m0s 1m0s"} {
 		t := c.resources.Routes["ns/ingress:"+name+"/0"].GetTimeouts()
 		if got := fmt.Sprint(t.GetConnect().AsDuration(), t.GetResponseHeader().AsDuration(), t.GetIdle().AsDuration()); got != want {
 			c.t.Errorf("%s: got the timeouts %s, want %s", name, got, want)
@@ -664,7 +664,7 @@ func TestRefusals(t *testing.T) {
 	c.expectWarnings(append(want, "ns/lookahead UnsupportedAnnotations lookaheads", "ns/local UnsupportedAnnotations loopback",
 		"ns/harmless Ignored did you mean whitelist-source-range")...)
 	for _, r := range c.reports {
-		if got := fmt.Sprint(r.Warnings(c.result)); strings.Contains(got, "password") && !strings.Contains(got, "htpasswd") {
+		if got := fmt.Sprint(r.Warnings(c.result)); strings.Contains(got, "password") || strings.Contains(got, "sha256") {
 			t.Errorf("a warning may quote a secret: %s", got)
 		}
 	}

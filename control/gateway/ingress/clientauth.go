@@ -78,6 +78,12 @@ func (p *pass) clientAuth(gateway types.NamespacedName) (entries []translate.Ing
 	}
 
 	slices.SortStableFunc(wildcards, func(a, b translate.IngressClientAuth) int { return len(b.Hosts[0]) - len(a.Hosts[0]) })
+	if len(wildcards) > 0 {
+		if i, ok := index[wildcards[0].Key]; ok { // exact hosts can be in any order
+			last := len(entries) - 1
+			entries[i], entries[last] = entries[last], entries[i]
+		}
+	}
 	for _, entry := range wildcards {
 		if last := len(entries) - 1; last >= 0 && entries[last].Key == entry.Key {
 			entries[last].Hosts = append(entries[last].Hosts, entry.Hosts...)

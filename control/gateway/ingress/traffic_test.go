@@ -96,6 +96,11 @@ func (c *cluster) connect(original *model.Resources) *model.Resources {
 		}
 	}
 	for name, route := range r.Routes {
+		if route.GetMirror().GetHost() == "mirror.test" {
+			address := netip.MustParseAddrPort(c.addresses("mirror")[0].Address)
+			r.Routes[name], local = proto.CloneOf(route), true
+			r.Routes[name].Mirror.Host, r.Routes[name].Mirror.Port = address.Addr().String(), uint32(address.Port())
+		}
 		if url := route.GetAuth().GetForward().GetUrl(); strings.Contains(url, "auth.test") {
 			r.Routes[name], local = proto.CloneOf(route), true
 			r.Routes[name].GetAuth().GetForward().Url = strings.Replace(url, "auth.test", c.addresses("auth")[0].Address, 1)

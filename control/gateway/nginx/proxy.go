@@ -80,6 +80,8 @@ func (b *builder) addForwardingHeaders() {
 	edits["remove"] = removed
 }
 
+var groupNumber = regexp.MustCompile(`\$(\d)`)
+
 func (b *builder) addRewrite() {
 	const name = "rewrite-target"
 	if !b.rewrites(b.Path) {
@@ -93,16 +95,18 @@ func (b *builder) addRewrite() {
 
 	path, query, _ := strings.Cut(target, "?")
 	rewrite := b.section("rewrite")
-	rewrite["to"] = b.template(name, path)
-	if !strings.HasPrefix(path, "/") { // the first group may begin with the slash
-		rewrite["regex"] = "(?:" + b.Regex + ").*"
+	template := func(text string) string { return b.template(name, text) }
+	if !strings.HasPrefix(path, "/") { // only with its own regex can a target begin with a group
+		rewrite["regex"] = "^.*?(?:" + b.Regex + ").*"
+		template = func(text string) string { return groupNumber.ReplaceAllString(b.template(name, text), "{$1}") }
 	}
+	rewrite["to"] = template(path)
 	if strings.HasSuffix(target, "?") {
 		b.refuse(name, "removing the query is not supported")
 	}
 	for pair := range strings.SplitSeq(query, "&") {
 		if key, text, _ := strings.Cut(pair, "="); key != "" {
-			b.section("rewrite", "query", "set")[key] = b.template(name, text)
+			b.section("rewrite", "query", "set")[key] = template(text)
 		}
 	}
 

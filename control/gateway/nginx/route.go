@@ -81,7 +81,7 @@ func (a *Annotations) Route(l Location) *Route {
 		}
 	}
 
-	if len(a.own) > 0 || len(a.defaults) > 0 {
+	if a.Refusals == nil && (len(a.own) > 0 || len(a.defaults) > 0 || len(a.settings.globalAuth) > 0) {
 		if err := translate.CheckIngressActions(l.Regex, r.Actions(Host{})); err != nil {
 			a.refuse("path "+l.Path, "%v", err)
 		}
@@ -241,8 +241,8 @@ func (b *builder) template(name, text string) string {
 		if known, ok := b.constant(key); ok {
 			return known
 		}
-		if group, err := strconv.Atoi(key); err == nil && group <= b.groups {
-			return "{" + strconv.Itoa(group) + "}"
+		if group, err := strconv.Atoi(key); err == nil && group > 0 && group <= b.groups {
+			return "$" + strconv.Itoa(group)
 		} else if err == nil {
 			return ""
 		}

@@ -79,7 +79,7 @@ type IngressClientAuth struct {
 func NewIngressClientAuth(options Options, files map[string][]byte) (IngressClientAuth, error) {
 	entry := IngressClientAuth{Key: pairs(options), Bytes: totalSize(files), options: options, files: files}
 	text := "ssl: {client_auth: [" + flow(options) + "]}"
-	return entry, check(text, "ssl.client_auth[0]", files)
+	return entry, withoutFileNames(check(text, "ssl.client_auth[0]", files))
 }
 
 // CheckClientAddress validates the settings that determine a client's address.
@@ -95,7 +95,7 @@ func CheckIngressActions(regex string, actions []IngressAction) error {
 	}
 	for _, a := range actions {
 		if err := checkRoute(path+pairs(a.Conditions)+pairs(a.Options), a.Files); err != nil {
-			return err
+			return withoutFileNames(err)
 		}
 	}
 	return nil

@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -11,12 +12,20 @@ import (
 // quotedFileName matches a [fileName] in a message.
 var quotedFileName = regexp.MustCompile(`"sha256-[0-9a-f]+[^"]*"`)
 
+// withoutFileNames removes the hashes of secret files from an error, which may be nil.
+func withoutFileNames(err error) error {
+	if err == nil {
+		return nil
+	}
+	return errors.New(quotedFileName.ReplaceAllString(err.Error(), "the file"))
+}
+
 // ruleWarnings returns the parser's warnings about a route that the author of its rule can act on.
 func ruleWarnings(problems config.Problems) (warnings []string) {
 	for _, p := range problems {
 		key, ofRoute := strings.CutPrefix(p.Path, routePath+".")
-		// Whether a redirect loops depends on listeners and hosts, which the parsed route lacks.
-		if p.Warning && ofRoute && key != "redirect" {
+		// The other two depend on listeners, hosts and trusted proxies, which the parsed route lacks.
+		if p.Warning && ofRoute && key != "redirect" && key != "clients" {
 			warnings = append(warnings, key+": "+quotedFileName.ReplaceAllString(p.Message, "the file"))
 		}
 	}
