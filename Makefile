@@ -65,6 +65,7 @@ generate: ## regenerate the protobuf code, the config schema and the tables in d
 	go test -count=1 -run 'TestReference|TestSchemaFile' ./config -update
 	go test -count=1 -run 'TestReferenceOfMetrics|TestReferenceOfFlags' ./cmd/pyserve -update
 	go test -count=1 -run TestCommandReference ./cmd/pyservectl -update
+	go -C control/gateway test -count=1 -run TestReference ./nginx -update
 	go test -count=1 -run TestReferenceHasEveryField ./node/telemetry/accesslog -update
 
 .PHONY: help

@@ -17,7 +17,12 @@ import (
 // guideBlock returns the first code block of the Gateway guide that contains text.
 func guideBlock(t *testing.T, l *lab.Lab, text string) string {
 	t.Helper()
-	for _, block := range docstest.Read(t, filepath.Join(l.Root, "docs/guides/gateway.md")).Blocks() {
+	return blockOf(t, l, "gateway.md", text)
+}
+
+func blockOf(t *testing.T, l *lab.Lab, guide, text string) string {
+	t.Helper()
+	for _, block := range docstest.Read(t, filepath.Join(l.Root, "docs/guides", guide)).Blocks() {
 		if strings.Contains(block.Text, text) {
 			return block.Text
 		}

@@ -365,7 +365,7 @@ func timeouts(c *cluster) {
 	c.serve()
 
 	c.expect("short/ 504")
-	for name, want := range map[string]string{"short": "10m0s 1s 7s", "invalid": "9s 1m0s 1m0s"} {
+	for name, want := range map[string]string{"short": "10m0s 1s 7s", "invalid": "9s 0s 0s"} { // 0s is the default
 		t := c.resources.Routes["ns/ingress:"+name+"/0"].GetTimeouts()
 		if got := fmt.Sprint(t.GetConnect().AsDuration(), t.GetResponseHeader().AsDuration(), t.GetIdle().AsDuration()); got != want {
 			c.t.Errorf("%s: got the timeouts %s, want %s", name, got, want)
