@@ -211,6 +211,10 @@ func TestPackagedChart(t *testing.T) {
 	for value, want := range map[string]string{
 		"nodes.replica=3": "replica", "ingress.nodes.image.repository=other": "ingress.nodes.image.repository is locked",
 		"nodes.locked={tlsOffloadedPorts},ingress.tlsOffloaded=true": "tlsOffloadedPorts is locked",
+
+		"ingress.classes={nginx},ingress.nginxConfig=none,nodes.service.type=ClusterIP":    "requires ingress.compatibility",
+		"ingress.classes={nginx},ingress.compatibility=nginx,nodes.service.type=ClusterIP": "require ingress.nginxConfig",
+		"ingress.classes={nginx},ingress.compatibility=nginx,ingress.nginxConfig=none":     "require nodes.service.type",
 	} {
 		output, err := exec.Command("helm", "template", chart, "--set", value).CombinedOutput()
 		if err == nil || !strings.Contains(string(output), want) {
