@@ -147,8 +147,18 @@ func (r *run) predict(c *controller, config ingress.Config) (results []Ingress) 
 		r.notef("These settings of %s have no effect on PyServe: %s.", config.NginxConfig, strings.Join(unread, ", "))
 	}
 
+	if err := translated.Gateways[0].Err; err != nil {
+		r.objects.err = cmp.Or(r.objects.err, fmt.Errorf("the Ingresses cannot be served together: %w", err))
+	}
+
 	for _, report := range reports {
-		results = append(results, r.describe(report, translated))
+		result := r.describe(report, translated)
+		if c.isSet("disable-catch-all") && report.Ingress.Spec.DefaultBackend != nil && result.Result != Refused {
+			result.Result = Differs
+			result.Notes = append(result.Notes, "PyServe serves it, but ingress-nginx does not, because of "+
+				"its defaultBackend and --disable-catch-all")
+		}
+		results = append(results, result)
 	}
 	return results
 }

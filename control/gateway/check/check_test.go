@@ -132,6 +132,15 @@ nodes:
 	}
 }
 
+func TestValuesOmitUnknownClasses(t *testing.T) {
+	manifests := manifest("a", "nginx", "") + manifest("b", "alb", "") + manifest("c", "nginx-internal", "")
+	for extra, want := range map[string]string{"": "a=same c=same", deployment("edge", "--v=1"): "a=same"} {
+		report, text := runOn(t, manifests+extra)
+		expectResults(t, report, want)
+		expectText(t, text, "classes:\n  - nginx\n  c")
+	}
+}
+
 func TestUnsupportedFlags(t *testing.T) {
 	for _, flag := range []string{"--annotations-prefix=ingress.kubernetes.io", "--watch-namespace=a", "--watch-namespace-selector=a=b"} {
 		report, text := runOn(t, manifest("a", "nginx", "")+deployment("edge", flag))

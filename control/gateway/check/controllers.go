@@ -62,6 +62,8 @@ type controller struct {
 	podLabels map[string]string // nil if no pod was found
 	flags     map[string]string
 	ingresses []*networkingv1.Ingress
+	// classes has the classes that it is known to serve, which the Ingresses in manifests may lack.
+	classes []string
 }
 
 func newController(namespace string, t *corev1.PodTemplateSpec) *controller {
@@ -99,6 +101,25 @@ func (c *controller) isSet(flag string) bool {
 }
 
 func (c *controller) id() string { return cmp.Or(c.flags["controller-class"], "k8s.io/ingress-nginx") }
+
+// serves reports whether the controller serves an Ingress. owner is the controller of its IngressClass, or "".
+func (c *controller) serves(in *networkingv1.Ingress, owner string) bool {
+	class := ingress.ClassOf(in)
+	if class == "" {
+		return c.isSet("watch-ingress-without-class")
+	}
+	byName := owner == "" || in.Spec.IngressClassName == nil
+	return owner == c.id() || byName && class == cmp.Or(c.flags["ingress-class"], "nginx")
+}
+
+func hasAnnotations(in *networkingv1.Ingress) bool {
+	for name := range in.Annotations {
+		if strings.HasPrefix(name, nginx.Prefix) {
+			return true
+		}
+	}
+	return false
+}
 
 // unsupportedFlag returns a flag that changes which objects or annotations count, or "".
 func (c *controller) unsupportedFlag() string {
@@ -167,19 +188,22 @@ func assign(o *Objects, controllers []*controller, installed *ingress.Config) (_
 	for _, in := range all[*networkingv1.Ingress](o) {
 		class := ingress.ClassOf(in)
 		owner, hasClass := owners[class]
-		i := slices.IndexFunc(controllers, func(c *controller) bool {
-			return owner == c.id() || class == cmp.Or(c.flags["ingress-class"], "nginx") && (!hasClass || in.Spec.IngressClassName == nil) ||
-				class == "" && c.isSet("watch-ingress-without-class")
-		})
+		i := slices.IndexFunc(controllers, func(c *controller) bool { return c.serves(in, owner) })
+		isNginx := i >= 0 || strings.Contains(owner, "ingress-nginx") || slices.Contains(installed.Classes, class)
+		isOwn := owner == translate.ControllerName || class == "" && installed.WatchIngressWithoutClass
 		// Manifests may lack the IngressClass, and get the default class when they are applied.
-		relevant := o.get == nil && !hasClass || owner == translate.ControllerName || strings.Contains(owner, "ingress-nginx") ||
-			slices.Contains(installed.Classes, class) || class == "" && installed.WatchIngressWithoutClass
-		if i < 0 && !relevant {
+		isLikely := o.get == nil && !hasClass && (class == "" || class == "pyserve" ||
+			controllers[0].podLabels == nil && (strings.Contains(class, "nginx") || hasAnnotations(in)))
+		if !isNginx && !isOwn && !isLikely {
 			others++
 			continue
 		}
+
 		c := controllers[max(i, 0)]
 		c.ingresses = append(c.ingresses, in)
+		if isNginx && class != "" && !slices.Contains(c.classes, class) {
+			c.classes = append(c.classes, class)
+		}
 	}
 	return controllers, others
 }

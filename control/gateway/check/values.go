@@ -13,7 +13,6 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/pyserve/pyserve/control/gateway/ingress"
-	"github.com/pyserve/pyserve/control/gateway/translate"
 )
 
 // This file derives the chart's values from an installation of ingress-nginx.
@@ -44,15 +43,15 @@ func (r *run) values(c *controller) *Values {
 		ExternalNames: !c.isSet("disable-svc-external-name") &&
 			slices.ContainsFunc(c.ingresses, r.usesExternalName),
 	}
+	config.Classes = slices.Sorted(slices.Values(c.classes))
 	for _, in := range c.ingresses {
-		name := ingress.ClassOf(in)
-		class, _ := r.objects.byKey[objectKey{kind: "IngressClass", name: name}].(*networkingv1.IngressClass)
-		isOwn := name == "pyserve" || class != nil && class.Spec.Controller == translate.ControllerName
-		if name != "" && !isOwn && !slices.Contains(config.Classes, name) {
-			config.Classes = append(config.Classes, name)
+		class := ingress.ClassOf(in)
+		if class == "" && r.objects.get == nil && !config.WatchIngressWithoutClass {
+			r.notef("An Ingress without a class is assumed to get that of ingress-nginx when it is applied.")
+		} else if class != "" && class != "pyserve" && r.objects.get == nil && !slices.Contains(c.classes, class) {
+			r.notef("The class %s is assumed to be ingress-nginx's. If so, add it to ingress.classes.", class)
 		}
 	}
-	slices.Sort(config.Classes)
 
 	v := &Values{Ingress: config}
 	v.Nodes.Service = r.serviceValues(c)

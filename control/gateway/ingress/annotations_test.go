@@ -137,18 +137,23 @@ func rewrites(c *cluster) {
 	regex("group", "/api(/.*)", "rewrite-target=$1")
 	regex("query", "/item/([0-9]+)", "rewrite-target=/show.php?id=$1")
 	regex("escape", "/static(.*)", "rewrite-target=/public/$1")
+	regex("args", "/(.*)", "rewrite-target=/base$request_uri?a=b%20c&$args")
+	regex("url", "/old/(.*)", "rewrite-target=https://new.example/$1")
+	c.annotated("default", "defaultBackend: "+backend("app"), "rewrite-target=/$2")
 	regex("vhost", "/", "upstream-vhost=$service_name.$namespace.svc:$service_port")
 	c.serve()
 
 	for request, want := range map[string]string{
 		"strip/API/x%20y?q=1": "strip/x%20y?q=1", "strip/api": "strip/", "whole/older/x?q=1": "whole/?q=1", "same/x": "same/x",
 		"missing/a/x": "missing/b/", "group/api/x/y": "group/x/y", "query/item/7?q=1": "query/show.php?q=1&id=7",
-		"vhost/x": "app.ns.svc:80/x",
+		"vhost/x": "app.ns.svc:80/x", "args/x?q=1": "args/base/x?q=1&a=b%20c", "unknown/a/b": "unknown/a/b",
 	} {
 		c.expectHeaders(c.expectWith(request, "app"), "Received", want)
 	}
 	c.expectHeaders(c.expectWith("strip/api/", "app"), ">X-Forwarded-Prefix", "/api")
+	c.expectHeaders(c.expectWith("group/api/x", "app"), ">X-Forwarded-Prefix", "")
 	c.expectHeaders(c.expectWith("vhost/", "app"), ">X-Forwarded-Host", "vhost")
+	c.expectHeaders(c.expectWith("url/old/x?q=1", "302"), "Location", "https://new.example/x?q=1")
 	c.expect("strip/apix 404", "escape/static../secret 400")
 	c.expectWarnings()
 }
@@ -243,7 +248,7 @@ func forwardAuth(c *cluster) {
 	if got := last.Load().URL.Path; got != "/oauth2/app" {
 		c.t.Errorf("the service got %s, want /oauth2/app", got)
 	}
-	c.expectWarnings()
+	c.expectWarnings("ns/renamed Differs rd")
 }
 
 func clientCertificates(c *cluster) {
@@ -261,6 +266,7 @@ func clientCertificates(c *cluster) {
 	c.site("other", secret, "auth-tls-match-cn=CN=carol")
 	c.annotated("wildcard", rules(rule("*.a.com", "Prefix / app")), secret)
 	c.site("public.a.com")
+	c.annotated("canary", rules(rule("x.a.com", "Prefix / canary")), "canary=true")
 	c.serve()
 	const subject, verify = ">Ssl-Client-Subject-Dn", ">Ssl-Client-Verify"
 
@@ -284,7 +290,8 @@ func clientCertificates(c *cluster) {
 	c.expect("https://required/ failed")
 	c.client = &tls.Config{Certificates: []tls.Certificate{foreign.Issue(c.t, "alice").TLS}}
 	c.expect("https://required/ failed", "https://unverified/ app")
-	c.expectWarnings("ns/api Differs auth-tls-error-page")
+	c.expectWarnings("ns/api Differs auth-tls-error-page", "ns/unverified Differs optional_no_ca",
+		"ns/canary Conflict no other Ingress")
 }
 
 func rateLimits(c *cluster) {
@@ -598,9 +605,10 @@ func responseHeaders(c *cluster) {
 
 	for _, test := range [][4]string{
 		{"custom", "X-Frame-Options", "DENY", "{host} $host"},
-		{"domain", "Set-Cookie", "a=1; domain=.internal; Secure", "a=1; domain=.example.com; Secure"},
+		{"domain", "Set-Cookie", "a=1; domain=.Internal; Secure", "a=1; domain=.example.com; Secure"},
 		{"domain", "Set-Cookie", "a=1; Domain=internal.org", "a=1; Domain=internal.org"},
 		{"path", "Set-Cookie", "a=/app/; Path=/app/x", "a=/app/; Path=/x"},
+		{"location", "Refresh", "1; url=http://internal/x", "1; url=https://location/x"},
 		{"location", "Location", "http://internal/x", "https://location/x"},
 	} {
 		c.expectHeaders(c.expectWith(test[0]+"/?header="+url.QueryEscape(test[1]+":"+test[2]), "app"), test[1], test[3])
@@ -641,6 +649,7 @@ func TestRefusals(t *testing.T) {
 		{"auth-url=http://auth|auth-method=POST", "only GET"}, {"mirror-target=http://0.0.0.0$request_uri", "loopback"},
 		{"rewrite-target=/$geoip_city", "$geoip_city"}, {"upstream-vhost=a\r\nX-Admin: 1", "Host"},
 		{"permanent-redirect=https://a\"}, port: 1}", "redirect"}, {"server-alias=~^www", "not a host name"},
+		{"server-alias=10.1.2.3", "not a host name"}, {"rewrite-target=/index.php?$1", "fixed name"},
 		{"upstream-hash-by=$arg_id", "must be one of"},
 	} {
 		host := fmt.Sprint("h", i)

@@ -99,6 +99,10 @@ func convert(in *networkingv1.Ingress, key conversionKey, config *Config, lookup
 	c.annotations = nginx.Read(in, settings, b.lookup)
 
 	for _, rule := range in.Spec.Rules {
+		if err := translate.CheckHost(rule.Host); err != nil && rule.Host != "" {
+			b.warnf(ReasonInvalid, "%v", err)
+			continue
+		}
 		if !slices.Contains(c.hosts, rule.Host) {
 			c.hosts = append(c.hosts, rule.Host)
 		}
@@ -208,7 +212,7 @@ func (b *builder) addDefaults() {
 		}
 	}
 	isBase := b.compatible() && b.in.UID == baseUID
-	if isBase || backend != nil && (!b.compatible() || len(b.hosts) == 0) {
+	if isBase || backend != nil && (!b.compatible() || len(b.in.Spec.Rules) == 0) {
 		b.catchAll = newDefault("")
 	}
 }
@@ -226,6 +230,7 @@ func (b *builder) setBackend(l *location, host string, backend *networkingv1.Ing
 	}
 
 	target := nginx.Location{Host: host, Path: l.path, Service: l.service, Status: http.StatusServiceUnavailable}
+	target.CatchAll = l.isDefault && host == ""
 	if b.annotations.IsRegex(l.path) {
 		regex, err := pathRegex(l.path)
 		if target.Regex = regex; err != nil {

@@ -23,12 +23,20 @@ type guard struct {
 
 // findBlocked finds the members that must not be served on this host, although they are not refused.
 func (s *server) findBlocked(all []*location) {
+	for _, l := range all {
+		if s.isRegex && l.owner.compatible() && !l.owner.refused {
+			if _, err := pathRegex(l.path); err != nil {
+				s.blocked[l.owner] = fmt.Sprintf("another Ingress turns the path %q into a regex: %v", l.path, err)
+			}
+		}
+	}
+
 	for _, c := range s.members {
-		if !c.refused || !c.annotations.RestrictsHost {
+		if !c.annotations.RestrictsHost || !c.refused && s.blocked[c] == "" {
 			continue
 		}
 		for _, other := range s.members {
-			if other.refused || other.in.UID == baseUID {
+			if other.refused || s.blocked[other] != "" || other.in.UID == baseUID {
 				continue
 			}
 			if other.in.Namespace == c.in.Namespace {
@@ -40,13 +48,6 @@ func (s *server) findBlocked(all []*location) {
 		}
 	}
 
-	for _, l := range all {
-		if s.isRegex && l.owner.compatible() && !l.owner.refused {
-			if _, err := pathRegex(l.path); err != nil {
-				s.blocked[l.owner] = fmt.Sprintf("another Ingress turns the path %q into a regex: %v", l.path, err)
-			}
-		}
-	}
 	for c, reason := range s.blocked {
 		if slices.ContainsFunc(all, func(l *location) bool { return l.owner == c && !l.isDefault && s.refuses(l) }) {
 			s.warnf(c, ReasonUnsupportedAnnotations, "responds with 503 on %s: %s", s.displayName(), reason)
@@ -57,7 +58,7 @@ func (s *server) findBlocked(all []*location) {
 func (s *server) findGuards() {
 	for i, l := range s.order {
 		if s.refuses(l) && (!l.isDefault || l.service != "") && !s.coversItself(l) {
-			s.guards = append(s.guards, guard{l, l.coverage(s.isRegex), i})
+			s.guards = append(s.guards, guard{l, l.coverage(s.wasRegex), i})
 		}
 	}
 	for _, c := range s.members {
@@ -74,43 +75,47 @@ func (s *server) coversItself(l *location) bool {
 		return false
 	case l.path == "/" && !l.isExact():
 		return true
-	case s.isRegex:
-		return l.owner.compatible() && isLiteral(l.path)
+	case s.wasRegex:
+		return s.isRegex && l.owner.compatible() && isLiteral(l.path)
 	}
 	return !l.isLoose() && !hasEncodable(l.path)
 }
 
 // guardActions returns the actions that refuse the requests which l would get from refused locations.
 func (s *server) guardActions(l *location) (actions []translate.IngressAction) {
-	add := func(g guard, host string) {
-		// A location without a backend only turns its 404 into 503.
-		concerned := g.owner.in.Namespace == l.owner.in.Namespace || l.service == "" && l.route != nil && l.route.Backend() == nil
-		if !concerned || !mayOverlap(g.location, l) || g.regex == "^/" && strings.HasPrefix(l.path, nginx.ChallengePath) {
-			return
+	if len(s.guards) > 0 {
+		position := slices.Index(s.order, l)
+		// Without compatibility, these forms also match requests that ingress-nginx sends to a later location.
+		if !l.owner.compatible() && (position < 0 || l.isDefault || strings.HasSuffix(l.path, "/*")) {
+			position = len(s.order) + 1
 		}
-		conditions := translate.Options{"path_regex": g.regex}
+		actions = s.guardsBefore(position, l, "")
+	}
+	for _, inner := range s.inner {
+		actions = append(actions, inner.guardsBefore(len(inner.order)+1, l, inner.host)...)
+	}
+	return actions
+}
+
+// guardsBefore returns the actions for the guards before a position that concern l. host, if set, narrows them.
+func (s *server) guardsBefore(position int, l *location, host string) (actions []translate.IngressAction) {
+	var regexes []string
+	for _, g := range s.guards {
+		isChallenge := g.regex == "^/" && strings.HasPrefix(l.path, nginx.ChallengePath)
+		if g.position < position && g.owner.in.Namespace == l.owner.in.Namespace && !isChallenge &&
+			mayOverlap(g.location, l) {
+			regexes = append(regexes, g.regex)
+		}
+	}
+
+	for _, regex := range nginx.JoinRegexes(regexes) {
+		conditions := translate.Options{"path_regex": regex}
 		if host != "" {
 			conditions["headers"] = translate.Options{"host": translate.Options{"regex": translate.HostRegex(host)}}
 		}
 		actions = append(actions, translate.IngressAction{
 			Conditions: conditions, Options: translate.Unavailable(http.StatusServiceUnavailable),
 		})
-	}
-
-	if len(s.guards) > 0 {
-		position := slices.Index(s.order, l)
-		// Without compatibility, these forms also match requests that ingress-nginx sends to a later location.
-		isWider := !l.owner.compatible() && (position < 0 || l.isDefault || strings.HasSuffix(l.path, "/*"))
-		for _, g := range s.guards {
-			if g.position < position || isWider {
-				add(g, "")
-			}
-		}
-	}
-	for _, inner := range s.inner {
-		for _, g := range inner.guards {
-			add(g, inner.host)
-		}
 	}
 	return actions
 }

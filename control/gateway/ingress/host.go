@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -70,7 +71,7 @@ func (s *server) readMembers(served []*conversion) {
 			s.canaries = append(s.canaries, c)
 		}
 		hasPaths := len(c.paths[s.source]) > 0
-		if auth := c.annotations.ClientAuth; auth != nil && s.clientAuth == nil && (hasPaths || s.source == "") {
+		if auth := c.annotations.ClientAuth; auth != nil && s.clientAuth == nil && hasPaths {
 			s.clientAuth = auth
 		} else if auth != nil && s.clientAuth != nil && auth.Key != s.clientAuth.Key {
 			s.warnf(c, ReasonConflict, "auth-tls-secret is not used for %s: an older Ingress also has it", s.displayName())
@@ -93,7 +94,8 @@ func (s *server) readLocations() {
 		if namespace := l.owner.in.Namespace; l.route.HasBackendSecret() && s.backendTLS[namespace] == nil {
 			s.backendTLS[namespace] = l.route
 		}
-		if !s.isRegex && l.route.Restricts() && (l.isLoose() || hasEncodable(l.path)) {
+		isWider := l.isLoose() || hasEncodable(l.path) || s.regexIn[l.owner.in.Namespace]
+		if !s.isRegex && isWider && l.route.Restricts() {
 			s.extensible = append(s.extensible, l)
 		}
 	}
@@ -189,29 +191,31 @@ func (s *server) checkCanaries() {
 	}
 }
 
-// extensions returns the actions of restricted locations for requests that would otherwise reach l:
-// percent-encoded forms of their paths, and longer names that lead to the same Service.
+// extensions returns the actions of the namespace's restricted locations for requests that would otherwise
+// reach l, such as percent-encoded forms of their paths.
 func (s *server) extensions(l *location) (actions []translate.IngressAction) {
+	namespace := l.owner.in.Namespace
 	for _, other := range s.extensible {
-		if l.isExact() || len(other.path) <= len(l.path) || !mayOverlap(other, l) {
+		if other.owner.in.Namespace != namespace || l.isExact() || len(other.path) <= len(l.path) ||
+			!mayOverlap(other, l) {
 			continue
 		}
+
 		covered := *other
-		sameService := other.service == l.service && other.owner.in.Namespace == l.owner.in.Namespace
-		if other.isLoose() && sameService && !l.route.Restricts() {
-			s.warnf(other.owner, ReasonDiffers, "the restrictions of %s also apply to longer names, such as %[1]s.php, "+
-				"because these reach the same Service; to exempt them, use the pathType Prefix", other.path)
-		} else if !hasEncodable(other.path) {
+		switch {
+		case s.regexIn[namespace]:
+		case other.isLoose() && other.service == l.service && !l.route.Restricts():
+			s.warnf(other.owner, ReasonDiffers, "the restrictions of %s also apply to longer names, such as "+
+				"%[1]s.php, because these reach the same Service; to exempt them, use the pathType Prefix", other.path)
+		case !hasEncodable(other.path):
 			continue
-		} else if !other.isExact() {
+		case !other.isExact():
 			covered.pathType = networkingv1.PathTypePrefix
 		}
 
 		for _, action := range s.ownActions(other) {
-			conditions := translate.Options{"path_regex": covered.coverage(false)}
-			for key, value := range action.Conditions {
-				conditions[key] = value
-			}
+			conditions := translate.Options{"path_regex": covered.coverage(s.regexIn[namespace])}
+			maps.Copy(conditions, action.Conditions)
 			action.Conditions = conditions
 			actions = append(actions, action)
 		}

@@ -156,8 +156,11 @@ func TestRestrictionCoversOtherSpellings(t *testing.T) {
 	c.ingress("ns/public", rules(rule("a.com", "Prefix / app"), rule("b.com", "Prefix / app")))
 	c.ingress("ns/login", rules(rule("a.com", "ImplementationSpecific /wp-login app", "ImplementationSpecific /api other",
 		"Prefix /admin app", "Prefix /v1:admin other")), office...)
-	c.ingress("ns/regex", rules(rule("b.com", "ImplementationSpecific /café/@(.*) app")), append(office, nginx+"use-regex", "true")...)
+	c.ingress("ns/regex", rules(rule("b.com", "ImplementationSpecific /café/@(.*) app",
+		"ImplementationSpecific /jobs[:@]run app")), append(office, nginx+"use-regex", "true")...)
+	c.ingress("ns/moved", rules(rule("a.com", "Prefix /moved app")), append(office, nginx+"permanent-redirect", "/")...)
 	c.serve()
+	c.expect("b.com/jobs%3Arun 403", "a.com/moved 301", "a.com//moved 400")
 	c.expect("a.com/wp-login.php 403", "a.com/api/x 403", "a.com/api-docs app", "a.com/administrator app", "a.com//admin 400",
 		"a.com/v1%3aadmin/x 403", "a.com/v1:administrator app", "b.com/caf%C3%A9/@x 403", "b.com/CAF%C3%A9/%40x 403", "b.com/cafe app")
 	c.expectWarnings("ns/login Differs /wp-login.php")

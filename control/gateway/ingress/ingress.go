@@ -99,9 +99,9 @@ func (p *pass) convertAll() {
 			continue
 		}
 		c := p.convert(r.Ingress, r.Gateway, p.global.refusal(r))
-		if auth := c.annotations.ClientAuth; auth != nil && !c.refused {
-			budgets[r.Gateway] = cmp.Or(budgets[r.Gateway], &clientAuthBudget{keys: map[string]bool{}})
-			if refusal := budgets[r.Gateway].add(p.gateways[r.Gateway], auth); refusal != "" {
+		if c.annotations.ClientAuth != nil && !c.refused {
+			budgets[r.Gateway] = cmp.Or(budgets[r.Gateway], &clientAuthBudget{keys: map[entryKey]bool{}})
+			if refusal := budgets[r.Gateway].add(p.gateways[r.Gateway], c); refusal != "" {
 				c = p.convert(r.Ingress, r.Gateway, refusal)
 			}
 		}
@@ -113,6 +113,33 @@ func (p *pass) convertAll() {
 		}
 		if c.catchAll != nil && !slices.Contains(c.hosts, "") {
 			p.join(c, "")
+		}
+	}
+	if p.Config.Compatibility == Nginx {
+		p.dropCanaryHosts()
+	}
+}
+
+// dropCanaryHosts removes the hosts that only canaries name, for which ingress-nginx has no server.
+func (p *pass) dropCanaryHosts() {
+	isMain := func(c *conversion) bool { return c.annotations.Canary == nil }
+	p.keys = slices.DeleteFunc(p.keys, func(key serverKey) bool {
+		if key.host == "" || slices.ContainsFunc(p.inputs[key].members, isMain) {
+			return false
+		}
+		delete(p.inputs, key)
+		return true
+	})
+
+	for i := range p.reports {
+		r := &p.reports[i]
+		if r.converted == nil || isMain(r.converted) || r.converted.refused {
+			continue
+		}
+		for _, host := range r.converted.hosts {
+			if p.inputs[serverKey{r.Gateway, host}] == nil {
+				r.warnf(ReasonConflict, "the canary gets no requests for %s, which no other Ingress has", host)
+			}
 		}
 	}
 }

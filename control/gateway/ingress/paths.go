@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	resyntax "regexp/syntax"
+	"slices"
 	"strings"
 
 	networkingv1 "k8s.io/api/networking/v1"
@@ -55,8 +56,8 @@ func encodeRegex(text string) (string, error) {
 	if encodeLiterals(parsed) {
 		text = parsed.String()
 	}
-	if _, err := regexp.Compile(text); err != nil || len(text) > nginx.MaxRegexBytes {
-		return "", errors.New("the regex is too large")
+	if _, err := regexp.Compile("(?:" + text + ")"); err != nil || len(text) > nginx.MaxRegexBytes {
+		return "", errors.New("the regex is too large, or ends within \\Q")
 	}
 	return text, nil
 }
@@ -66,6 +67,9 @@ func encodeRegex(text string) (string, error) {
 func encodeLiterals(e *resyntax.Regexp) (changed bool) {
 	for _, sub := range e.Sub {
 		changed = encodeLiterals(sub) || changed
+	}
+	if e.Op == resyntax.OpCharClass {
+		return encodeClass(e)
 	}
 	if e.Op != resyntax.OpLiteral || !hasEncodable(string(e.Rune)) {
 		return changed
@@ -88,6 +92,26 @@ func encodeLiterals(e *resyntax.Regexp) (changed bool) {
 	}
 	*e = resyntax.Regexp{Op: resyntax.OpConcat, Sub: parts}
 	return true
+}
+
+// encodeClass does the same for the ASCII characters of a class, unless that has the percent sign itself.
+func encodeClass(e *resyntax.Regexp) (changed bool) {
+	var escapes []*resyntax.Regexp
+	for bounds := range slices.Chunk(e.Rune, 2) {
+		for r := max(bounds[0], ' '); r <= min(bounds[1], '~'); r++ {
+			if r == '%' {
+				return false
+			}
+			if hasEncodable(string(r)) {
+				escapes = append(escapes, &resyntax.Regexp{Op: resyntax.OpLiteral, Rune: []rune(fmt.Sprintf("%%%X", r))})
+			}
+		}
+	}
+	if escapes != nil {
+		class := *e
+		*e = resyntax.Regexp{Op: resyntax.OpAlternate, Sub: append([]*resyntax.Regexp{&class}, escapes...)}
+	}
+	return escapes != nil
 }
 
 // caseForms returns a character, in both cases if fold is set. The parser keeps only one of them.

@@ -1,10 +1,14 @@
 package ingress_test
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	networkingv1 "k8s.io/api/networking/v1"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
+
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
 const snippet = nginx + "configuration-snippet"
@@ -130,4 +134,48 @@ func TestIgnoredAnnotations(t *testing.T) {
 		c.serve()
 		c.expect("all/ app", "some/ 503")
 	})
+}
+
+func TestRefusedRegexChangesOnlyItsNamespace(t *testing.T) {
+	c := newNginxCluster(t)
+	c.services("ns/app", "other/other")
+	c.ingress("other/app", rules(rule("a.com", "Exact /status other", "Prefix /c++ other")))
+	c.ingress("ns/regex", rules(rule("a.com", "ImplementationSpecific /x.+ app")), nginx+"use-regex", "true", snippet, "x")
+	c.ingress("ns/admin", rules(rule("a.com", "Prefix /admin app")), nginx+"whitelist-source-range", "192.0.2.1")
+	c.ingress("ns/public", rules(rule("a.com", "Prefix / app")))
+	c.serve()
+	c.expect("a.com/status other", "a.com/status/x app", "a.com/c++ other", "a.com/xy 503", "a.com/ADMIN 403")
+}
+
+func TestClientCertificatesAreNeverLost(t *testing.T) {
+	c := newNginxCluster(t)
+	c.services("ns/app", "other/other")
+	c.data("ns/ca", map[string][]byte{"ca.crt": certtest.New(t).PEM})
+	const secret = "auth-tls-secret=ns/ca"
+	c.annotated("lookahead", rules(rule("a.com", "ImplementationSpecific /a/(?!x) app")), secret)
+	c.annotated("regex", rules(rule("a.com", "Prefix / app")), "use-regex=true")
+	c.annotated("hostless", rules(rule("", "Prefix / app")), secret)
+	c.annotated("wildcard", rules(rule("*.b.com", "Prefix / app"), rule(strings.Repeat("x", 70), "Prefix / app")), secret)
+	c.ingress("other/large", rules(rule("x.b.com", append(manyRegexes(), "Prefix / other")...)), nginx+"use-regex", "true")
+	c.serve()
+	c.expect("https://a.com/ 503", "https://unknown/ 503", "https://x.b.com/ failed")
+}
+
+// manyRegexes returns paths that exceed a Gateway's limit of regex instructions.
+func manyRegexes() (paths []string) {
+	for i := range 500 {
+		paths = append(paths, fmt.Sprint("ImplementationSpecific /", i, "a{999}b{999} other"))
+	}
+	return paths
+}
+
+func TestProtectedIngressBeyondALimitIsNotBypassed(t *testing.T) {
+	c := newNginxCluster(t)
+	c.services("ns/app", "other/other")
+	c.ingress("ns/public", rules(rule("a.com", "Prefix / app"), rule("", "Prefix / app"), rule("b.com", "Prefix / app")))
+	c.ingress("other/app", rules(rule("a.com", "Prefix /other other")))
+	c.annotated("large", rules(rule("a.com", append(manyRegexes(), "Prefix /admin app")...)),
+		"use-regex=true", "whitelist-source-range=192.0.2.1")
+	c.serve()
+	c.expect("a.com/admin 404", "a.com/other other", "b.com/ app")
 }

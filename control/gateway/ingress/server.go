@@ -41,8 +41,12 @@ func (in *serverInput) equal(other *serverInput) bool {
 // server is what the Ingresses of one host mean together, like a server block of nginx. It is immutable.
 type server struct {
 	*serverInput
-	isRegex bool        // all paths are regexes that ignore case
-	order   []*location // in the order in which ingress-nginx tries them
+	// ingress-nginx reads all paths as regexes if wasRegex is set. isRegex is the same, unless only refused
+	// Ingresses cause it, and another namespace has a path. regexIn has the namespaces that cause it.
+	wasRegex, isRegex bool
+	regexIn           map[string]bool
+
+	order []*location // in the order in which ingress-nginx tries them
 	// blocked has the members that are refused because of another member, with the reason.
 	blocked map[*conversion]string
 	guards  []guard
@@ -71,10 +75,7 @@ func newServer(in *serverInput) *server {
 	if fallback := s.defaultLocation(); fallback != nil {
 		all = append(all, fallback)
 	}
-	s.isRegex = slices.ContainsFunc(all, func(l *location) bool {
-		return l.owner.annotations.IsRegex(l.path) && !(l.isDefault && (s.source == "" || hasRoot(all)))
-	})
-
+	s.findRegexes(all)
 	s.findBlocked(all)
 	s.sort(all)
 	s.findGuards()
@@ -97,6 +98,18 @@ func (s *server) keepRoutesOf(earlier *server) {
 			s.routes[key] = old
 		}
 	}
+}
+
+func (s *server) findRegexes(all []*location) {
+	s.regexIn = map[string]bool{}
+	for _, l := range all {
+		if l.owner.annotations.IsRegex(l.path) && !(l.isDefault && (s.source == "" || hasRoot(all))) {
+			s.regexIn[l.owner.in.Namespace], s.wasRegex = true, true
+			s.isRegex = s.isRegex || !l.owner.refused
+		}
+	}
+	isOfOthers := func(l *location) bool { return !l.isDefault && !s.regexIn[l.owner.in.Namespace] }
+	s.isRegex = s.isRegex || s.wasRegex && !slices.ContainsFunc(all, isOfOthers)
 }
 
 func hasRoot(locations []*location) bool {
@@ -185,9 +198,9 @@ func (s *server) sort(all []*location) {
 		switch {
 		case order != 0 || a.isExact() == b.isExact():
 			return order
-		case s.isRegex && !isRoot(a) && !isRoot(b):
+		case s.wasRegex && !isRoot(a) && !isRoot(b):
 			return 0
-		case a.isExact() == s.isRegex: // as a regex, the prefix "/" precedes the exact path
+		case a.isExact() == s.wasRegex: // as a regex, the prefix "/" precedes the exact path
 			return 1
 		}
 		return -1

@@ -1,6 +1,7 @@
 package nginx
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -82,10 +83,24 @@ func (b *builder) addBasicAuth() {
 	}
 
 	basic := b.section("auth", "basic")
-	basic["users_file"] = addFile(b.route.files, users)
+	basic["users_file"] = addFile(b.route.files, withoutRepeatedUsers(users))
 	if realm := b.text("auth-realm"); realm != "" {
 		basic["realm"] = realm
 	}
+}
+
+// withoutRepeatedUsers blanks the lines of an htpasswd file whose user has an earlier one, which nginx uses.
+func withoutRepeatedUsers(file []byte) (result []byte) {
+	seen := map[string]bool{}
+	for line := range bytes.Lines(file) {
+		user, _, isEntry := bytes.Cut(line, []byte(":"))
+		if isEntry && seen[string(user)] {
+			line = []byte("\n")
+		}
+		seen[string(user)] = true
+		result = append(result, line...)
+	}
+	return result
 }
 
 // forwardAuthNames are the annotations that have a global setting with the prefix "global-". The
@@ -119,14 +134,18 @@ func (b *builder) addForwardAuth() {
 	}
 
 	forward := b.section("auth", "forward")
-	forward["url"], forward["relay"] = b.authURL(prefix+"auth-url", get("auth-url")), false
-	if strings.HasPrefix(strings.ToLower(get("auth-url")), "https:") {
+	address := b.authURL(prefix+"auth-url", get("auth-url"))
+	forward["url"], forward["relay"] = address, false
+	if strings.HasPrefix(strings.ToLower(address), "https:") {
 		forward["insecure_skip_verify"] = true
 	}
 	if names := list(get("auth-response-headers")); names != nil {
 		forward["response_headers"] = names
 	}
 	if login := get("auth-signin"); login != "" {
+		if parameter := get("auth-signin-redirect-param"); parameter != "" && parameter != "rd" {
+			b.differ(prefix+"auth-signin-redirect-param", "the login URL also gets the parameter rd")
+		}
 		forward["login_url"] = b.template(prefix+"auth-signin",
 			withParameter(login, get("auth-signin-redirect-param")))
 	}
@@ -178,6 +197,14 @@ func (b *builder) addAuthHeaders(headers options) {
 // client could choose the service that admits it.
 func (b *builder) authURL(name, text string) string {
 	template := b.template(name, text)
+	if rest, ok := strings.CutPrefix(template, "{scheme}://"); ok {
+		scheme := "http"
+		if len(b.ingress.Spec.TLS) > 0 {
+			scheme = "https"
+		}
+		template = scheme + "://" + rest
+		b.differ(name, "$scheme is always %s", scheme)
+	}
 	if strings.Contains(template, "{host}") && (b.Host == "" || b.Host[0] == '*') {
 		b.refuse(name, "$host requires a rule with a host that is not a wildcard")
 		return ""

@@ -75,6 +75,7 @@ func Read(in *networkingv1.Ingress, s *Settings, lookup Lookup) *Annotations {
 	}
 
 	a.Refusals = append(a.Refusals, s.refusals...)
+	a.Differences = append(a.Differences, s.differences...)
 	for _, name := range slices.Sorted(maps.Keys(a.own)) {
 		if !slices.Contains(knownNames, name) && a.own[name] != "" {
 			a.remarkUnknown(name)

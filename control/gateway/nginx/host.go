@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	networkingv1 "k8s.io/api/networking/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/pyserve/pyserve/config/syntax"
@@ -16,10 +17,15 @@ import (
 // This file reads the annotations that concern a host or another Ingress, and not a path.
 
 func (a *Annotations) readAliases() {
-	const name = "server-alias"
-	for _, alias := range unique(list(strings.ToLower(a.text(name)))) {
+	const name, maxAliases = "server-alias", 200
+	aliases := unique(list(strings.ToLower(a.text(name))))
+	if len(aliases) > maxAliases {
+		a.refuse(name, "more than %d names", maxAliases)
+		return
+	}
+	for _, alias := range aliases {
 		domain, wildcard := strings.CutPrefix(alias, "*.")
-		if validation.IsDNS1123Subdomain(domain) != nil {
+		if validation.IsDNS1123Subdomain(domain) != nil || translate.CheckHost(alias) != nil {
 			a.refuse(name, "%s is not a host name", visible.Quote(alias))
 			continue
 		}
@@ -60,6 +66,12 @@ func (a *Annotations) readPassthrough() {
 	}
 }
 
+func (a *Annotations) remarkServiceUpstream() {
+	if a.bool("service-upstream", false) {
+		a.remark("service-upstream", "requests go to the Service's endpoints, which matters only with a service mesh")
+	}
+}
+
 // subjectHeader carries the subject of a verified client certificate.
 const subjectHeader = "ssl-client-subject-dn"
 
@@ -77,6 +89,10 @@ func (a *Annotations) readClientAuth() {
 	const name = "auth-tls-secret"
 	if !a.has(name) {
 		return
+	}
+	rules := a.ingress.Spec.Rules
+	if slices.ContainsFunc(rules, func(r networkingv1.IngressRule) bool { return r.Host == "" }) {
+		a.refuse(name, "requires a host in every rule, or all other hosts would need a certificate too")
 	}
 	if a.has("auth-tls-error-page") {
 		a.differ("auth-tls-error-page", "without a valid certificate, the handshake fails instead")
@@ -99,6 +115,9 @@ func (a *Annotations) readClientAuth() {
 	if mode != "off" {
 		entry["ca_file"] = addFile(files, data["ca.crt"])
 	}
+	if mode == "unverified" {
+		a.differ("auth-tls-verify-client", "with optional_no_ca, ssl-client-verify is never SUCCESS, and there is no subject")
+	}
 	if mode == "require" || mode == "request" {
 		entry["verify_depth"] = max(1, a.int("auth-tls-verify-depth", 1))
 		if crl := data["ca.crl"]; len(crl) > 0 {
@@ -118,9 +137,6 @@ func (a *Annotations) readClientAuth() {
 		a.refuse("auth-tls-match-cn", "not a regex in RE2 syntax of at most %d bytes", MaxRegexBytes)
 	}
 }
-
-// MaxRegexBytes is the config's limit for one regex.
-const MaxRegexBytes = 1 << 10
 
 // Canary selects the requests that go to the Service of a canary Ingress.
 type Canary struct {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"maps"
-	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
@@ -18,49 +17,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// This file translates the annotations that decide how a request is redirected or forwarded.
-
-func (b *builder) addHTTPS() {
-	r, s := b.route, b.settings
-	r.https = s.https
-	if b.isBelow(s.noRedirect) {
-		return
-	}
-	if b.bool("ssl-redirect", true) {
-		r.redirectIfTLS = s.RedirectStatus
-	}
-	if b.bool("force-ssl-redirect", false) {
-		r.redirect = s.RedirectStatus
-	}
-}
-
-func (b *builder) addRedirect() {
-	name, status, highest := "temporal-redirect", http.StatusFound, http.StatusTemporaryRedirect
-	if b.text(name) == "" {
-		name, status, highest = "permanent-redirect", http.StatusMovedPermanently, http.StatusPermanentRedirect
-	}
-	if b.text(name) == "" {
-		return
-	}
-	if code := b.int(name+"-code", 0); code >= http.StatusMultipleChoices && code <= highest {
-		status = code
-	}
-
-	to := b.template(name, b.text(name))
-	if rest, ok := strings.CutPrefix(to, "{scheme}://"); ok {
-		to = "https://" + rest
-		b.differ(name, "$scheme is always https")
-	}
-	b.route.options["redirect"] = options{"to": withoutQuery(to), "status": status}
-}
-
-// withoutQuery keeps nodes from appending the request's query to a redirect's target.
-func withoutQuery(target string) string {
-	if strings.ContainsAny(target, "?#") {
-		return target
-	}
-	return target + "?"
-}
+// This file translates the annotations that decide how a request is forwarded.
 
 func (b *builder) addForwardingHeaders() {
 	edits := b.section("request_headers")
@@ -84,15 +41,11 @@ var groupNumber = regexp.MustCompile(`\$(\d)`)
 
 func (b *builder) addRewrite() {
 	const name = "rewrite-target"
-	if !b.rewrites(b.Path) {
+	if !b.rewrites(b.Path) || b.CatchAll {
 		return
 	}
-	target := b.text(name)
-	if strings.Contains(target, "://") {
-		b.refuse(name, "a URL is not supported: use temporal-redirect")
-		return
-	}
-
+	// Nodes keep the query.
+	target := strings.NewReplacer("$request_uri", "$uri", "$is_args$args", "").Replace(b.text(name))
 	path, query, _ := strings.Cut(target, "?")
 	rewrite := b.section("rewrite")
 	template := func(text string) string { return b.template(name, text) }
@@ -105,13 +58,22 @@ func (b *builder) addRewrite() {
 		b.refuse(name, "removing the query is not supported")
 	}
 	for pair := range strings.SplitSeq(query, "&") {
-		if key, text, _ := strings.Cut(pair, "="); key != "" {
+		decoded, err := url.QueryUnescape(pair)
+		key, text, _ := strings.Cut(decoded, "=")
+		switch {
+		case isOneOf("", "$args", "$query_string")(pair):
+		case err != nil || strings.Contains(key, "$"):
+			b.refuse(name, "%s is not a parameter with a fixed name", visible.Quote(pair))
+		default:
 			b.section("rewrite", "query", "set")[key] = template(text)
 		}
 	}
 
 	if prefix := b.text("x-forwarded-prefix"); prefix != "" {
 		b.section("request_headers", "set")["X-Forwarded-Prefix"] = b.template("x-forwarded-prefix", prefix)
+	} else { // nodes would derive it from the rewrite
+		edits := b.section("request_headers")
+		edits["remove"] = append(edits["remove"].([]string), "X-Forwarded-Prefix")
 	}
 }
 
@@ -151,7 +113,7 @@ func (b *builder) addTimeouts() {
 	timeouts := b.section("timeouts")
 	timeouts["connect"] = min(seconds("proxy-connect-timeout", 5), maxConnect)
 	timeouts["response_header"] = read
-	timeouts["idle"] = max(read, seconds("proxy-send-timeout", 60))
+	timeouts["idle"] = max(read, seconds("proxy-send-timeout", 60)) // one timeout covers both directions
 	if b.int("proxy-read-timeout", 0) > 0 {
 		timeouts["websocket_idle"] = read
 	}
@@ -270,34 +232,6 @@ func (b *builder) addAffinity() {
 	}
 }
 
-// LiteralPrefix returns the text with which all matches of a PCRE regex begin.
-func LiteralPrefix(regex string) string {
-	depth, inClass := 0, false
-	for i := 0; i < len(regex); i++ {
-		switch c := regex[i]; {
-		case c == '\\':
-			i++
-		case inClass || c == '[':
-			inClass = c != ']'
-		case c == '(':
-			depth++
-		case c == ')':
-			depth--
-		case c == '|' && depth <= 0:
-			return ""
-		}
-	}
-
-	end := strings.IndexAny(regex, `\.+*?()|[]{}^$`)
-	if end < 0 {
-		return regex
-	}
-	if end > 0 && strings.ContainsRune("*?{", rune(regex[end])) {
-		end--
-	}
-	return strings.ToValidUTF8(regex[:end], "")
-}
-
 func (b *builder) addBalancing() {
 	const name = "upstream-hash-by"
 	hash := options{}
@@ -343,66 +277,6 @@ func Backend(service *corev1.Service, port corev1.ServicePort) options {
 		backend["port"] = port.Name
 	}
 	return backend
-}
-
-func (b *builder) addResponseEdits() {
-	replace := func(header, name, before, from, after, to string) {
-		if strings.HasPrefix(from, "~") || strings.Contains(from, "$") {
-			b.refuse(name, "a regex or variable is not supported")
-		}
-		edits := b.section("response_headers", "replace")
-		if edits[header] != nil {
-			b.refuse(name, "cannot be combined with proxy-cookie-domain")
-		}
-		// The numbers of the groups would be ambiguous in a regex path.
-		edits[header] = options{
-			"regex": "(?P<before>" + before + ")" + regexp.QuoteMeta(from) + "(?P<after>" + after + ")",
-			"to":    "{before}" + b.template(name, to) + "{after}",
-		}
-	}
-	if from, to, ok := b.pair("proxy-cookie-domain"); ok {
-		replace("Set-Cookie", "proxy-cookie-domain", `(?i:;\s*domain=)\.?`, strings.TrimPrefix(from, "."),
-			";|$", strings.TrimPrefix(to, "."))
-	}
-	if from, to, ok := b.pair("proxy-cookie-path"); ok {
-		replace("Set-Cookie", "proxy-cookie-path", `(?i:;\s*path=)`, from, "", to)
-	}
-	from, to := b.text("proxy-redirect-from"), b.text("proxy-redirect-to")
-	if !isOneOf("", "off", "default")(from) && !isOneOf("", "off")(to) {
-		replace("Location", "proxy-redirect-from", "^", from, "", to)
-	}
-	b.addCustomHeaders()
-}
-
-// pair returns the two words of an annotation, unless it is off.
-func (b *builder) pair(name string) (from, to string, ok bool) {
-	words := strings.Fields(b.text(name))
-	if len(words) == 2 && !strings.ContainsAny(b.text(name), `"';`) {
-		return words[0], words[1], true
-	}
-	if len(words) > 0 && b.text(name) != "off" {
-		b.refuse(name, "must be two words, or off")
-	}
-	return "", "", false
-}
-
-func (b *builder) addCustomHeaders() {
-	const name = "custom-headers"
-	if !b.has(name) {
-		return
-	}
-	// Any namespace is allowed, because the administrator decides which keys can be read.
-	source, ok := b.object(name, "ConfigMap", true).(*corev1.ConfigMap)
-	if !ok {
-		return
-	}
-	for header, text := range source.Data {
-		if !slices.Contains(b.settings.responseHeaders, header) {
-			b.refuse(name, "a key of the ConfigMap is not in the setting global-allowed-response-headers")
-			return
-		}
-		b.section("response_headers", "set")[header] = options{"literal": text}
-	}
 }
 
 func (b *builder) addMirror() {

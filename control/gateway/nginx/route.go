@@ -24,6 +24,8 @@ type Location struct {
 	Status  int
 	// Plain is set for a backend that does not belong to the Ingress. It gets the request unchanged.
 	Plain bool
+	// CatchAll is set for the default backend of all hosts, which is neither redirected nor rewritten.
+	CatchAll bool
 }
 
 // Route holds the route options of a location, apart from what depends on other Ingresses.
@@ -67,6 +69,9 @@ func (a *Annotations) Route(l Location) *Route {
 		kept := options{"redirect": r.options["redirect"]}
 		if cors := r.options["cors"]; cors != nil {
 			kept["cors"] = cors
+		}
+		if r.Restricts() { // so that nodes reject other spellings of the path
+			kept["ip"] = translate.Unavailable(0)["ip"]
 		}
 		r = &Route{options: kept, https: r.https}
 	case l.Backend == nil:

@@ -36,15 +36,15 @@ type Settings struct {
 	// Unread lists the keys that have no effect on PyServe.
 	Unread []string
 
-	enabled              bool
-	refusals             []string // apply to every Ingress
-	defaults, globalAuth map[string]string
-	noAuth, noRedirect   []string // path prefixes
-	blocked              []netip.Prefix
-	https, forwarded     options
-	responseHeaders      []string
-	crossNamespace       bool
-	underscores          bool
+	enabled               bool
+	refusals, differences []string // apply to every Ingress
+	defaults, globalAuth  map[string]string
+	noAuth, noRedirect    []string // path prefixes
+	blocked               []netip.Prefix
+	https, forwarded      options
+	responseHeaders       []string
+	crossNamespace        bool
+	underscores           bool
 }
 
 // defaultNames are the annotations whose default is the global setting of the same name.
@@ -88,6 +88,12 @@ func ReadSettings(source *corev1.ConfigMap, flags Flags) *Settings {
 	for _, name := range snippetNames {
 		if r.has(name) {
 			r.refuse(name, "nginx directives are not supported")
+		}
+	}
+
+	for _, name := range []string{"custom-http-errors", "limit-rate"} {
+		if r.values.has(name) && r.values.text(name) != "0" {
+			r.differences = append(r.differences, "global setting "+name+": not applied")
 		}
 	}
 
@@ -156,26 +162,23 @@ func (r *settingsReader) readAccess() {
 
 // addBlocks reads the entries of an nginx map: whole values, or regexes after "~" or "~*".
 func (r *settingsReader) addBlocks(name, header string) {
-	var joined []string
+	var regexes []string
 	for _, entry := range list(r.text(name)) {
 		entry = strings.Trim(entry, `"'`)
-		regex := "(?i:^" + regexp.QuoteMeta(entry) + "$)"
+		regex := "(?i)^" + regexp.QuoteMeta(entry) + "$"
 		if rest, ok := strings.CutPrefix(entry, "~*"); ok {
-			regex = "(?i:" + rest + ")"
+			regex = "(?i)" + rest
 		} else if rest, ok := strings.CutPrefix(entry, "~"); ok {
-			regex = "(?:" + rest + ")"
+			regex = rest
 		}
 
-		last := len(joined) - 1
-		if _, err := regexp.Compile(regex); err != nil || len(regex) > MaxRegexBytes {
+		if _, err := regexp.Compile("(?:" + regex + ")"); err != nil || regex == "" || len(regex) > MaxRegexBytes {
 			r.refuse(name, fmt.Sprintf("%.100q is not a short regex in RE2 syntax", entry))
-		} else if last >= 0 && len(joined[last])+len(regex) < MaxRegexBytes {
-			joined[last] += "|" + regex
 		} else {
-			joined = append(joined, regex)
+			regexes = append(regexes, regex)
 		}
 	}
-	for _, regex := range joined {
+	for _, regex := range JoinRegexes(regexes) {
 		r.Blocks = append(r.Blocks, options{"headers": options{header: options{"regex": regex}}})
 	}
 }
@@ -213,6 +216,9 @@ func (r *settingsReader) readClientAddress() {
 	}
 	if full := r.enables("compute-full-forwarded-for"); !full || !forwarded {
 		r.forwarded["X-Forwarded-For"] = "{client_ip}"
+	}
+	if realIP && !forwarded { // only the address is trusted
+		r.forwarded["X-Forwarded-Host"] = "{header:Host}"
 	}
 	if r.enables("proxy-add-original-uri-header") {
 		r.forwarded["X-Original-URI"] = "{path}?{query}"

@@ -63,7 +63,8 @@ var table = []annotation{{
 }, {
 	names: strings.Fields("use-regex rewrite-target x-forwarded-prefix"),
 	class: translated, proxy: (*builder).addRewrite,
-	doc: "regex paths and rewrites. A regex with a lookahead or a backreference is refused",
+	doc: "regex paths, and rewrites; a URL as the target redirects. A regex with a lookahead or a " +
+		"backreference is refused",
 }, {
 	names: strings.Fields("allowlist-source-range whitelist-source-range denylist-source-range"),
 	class: translated, access: (*builder).addAddressLists,
@@ -71,8 +72,8 @@ var table = []annotation{{
 }, {
 	names: strings.Fields("auth-type auth-secret auth-secret-type auth-realm"),
 	class: translated, access: (*builder).addBasicAuth,
-	doc: "basic authentication. Digest authentication, and basic authentication together with " +
-		"`auth-url`, are refused",
+	doc: "basic authentication. Refused are `digest`, a combination with `auth-url`, and passwords " +
+		"in plain text, DES or `$1$`",
 }, {
 	names: strings.Fields(`auth-url auth-method auth-signin auth-signin-redirect-param
 		auth-response-headers auth-proxy-set-headers auth-request-redirect enable-global-auth`),
@@ -88,7 +89,7 @@ var table = []annotation{{
 		auth-tls-match-cn auth-tls-pass-certificate-to-upstream auth-tls-error-page`),
 	class: translated, ingress: (*Annotations).readClientAuth,
 	doc: "client certificates for the whole host. Without a valid one, the handshake fails, so " +
-		"there is no error page",
+		"there is no error page. A rule without a host is refused",
 }, {
 	names: strings.Fields("limit-rps limit-rpm limit-burst-multiplier limit-allowlist limit-whitelist"),
 	class: translated, access: (*builder).addRateLimit,
@@ -98,7 +99,8 @@ var table = []annotation{{
 		cors-expose-headers cors-allow-credentials cors-max-age`),
 	class: translated, access: (*builder).addCORS,
 	doc: "CORS. The origin `*` is sent without `Access-Control-Allow-Credentials`, which browsers " +
-		"ignore there",
+		"ignore there. Other origins get 403 for a preflight, and never the backend's own CORS " +
+		"headers. An `OPTIONS` request that is not a preflight is forwarded",
 }, {
 	names: strings.Fields("proxy-body-size"),
 	class: translated, proxy: (*builder).addBodyLimit,
@@ -106,7 +108,8 @@ var table = []annotation{{
 }, {
 	names: strings.Fields("proxy-connect-timeout proxy-read-timeout proxy-send-timeout"),
 	class: translated, proxy: (*builder).addTimeouts,
-	doc: "timeouts in seconds. Without `proxy-read-timeout`, a WebSocket may be idle for an hour",
+	doc: "timeouts in seconds. Within a body, the longer of the last two applies. Without " +
+		"`proxy-read-timeout`, a WebSocket may be idle for an hour",
 }, {
 	names: strings.Fields("proxy-next-upstream proxy-next-upstream-tries"),
 	class: translated, proxy: (*builder).addRetries,
@@ -125,8 +128,8 @@ var table = []annotation{{
 	names: strings.Fields(`affinity session-cookie-name session-cookie-path session-cookie-max-age
 		session-cookie-expires session-cookie-samesite session-cookie-domain`),
 	class: translated, proxy: (*builder).addAffinity,
-	doc: "cookie affinity. The cookie has no `Domain`. Clients get a new endpoint once, when they " +
-		"move to PyServe",
+	doc: "cookie affinity. The cookie has no `Domain`, and by default `SameSite=Lax`. Clients get " +
+		"a new endpoint once, when they move to PyServe",
 }, {
 	names: strings.Fields("load-balance upstream-hash-by"),
 	class: translated, proxy: (*builder).addBalancing,
@@ -165,11 +168,11 @@ var table = []annotation{{
 		auth-keepalive auth-keepalive-requests auth-keepalive-share-vars auth-keepalive-timeout
 		proxy-ssl-server-name http2-push-preload`),
 	class: harmless,
-	doc:   "nodes manage their connections themselves",
+	doc:   "nodes manage their connections themselves, and always send SNI",
 }, {
 	names: strings.Fields("service-upstream"),
-	class: harmless,
-	doc:   "requests go to the Service's endpoints, which a service mesh's own routing does not see",
+	class: harmless, ingress: (*Annotations).remarkServiceUpstream,
+	doc: "requests go to the Service's endpoints, which a service mesh's own routing does not see",
 }, {
 	names: strings.Fields("auth-cache-key auth-cache-duration auth-always-set-cookie"),
 	class: harmless,
@@ -178,7 +181,7 @@ var table = []annotation{{
 	names: strings.Fields(`affinity-mode affinity-canary-behavior session-cookie-change-on-failure
 		session-cookie-conditional-samesite-none session-cookie-secure`),
 	class: harmless,
-	doc:   "a client keeps its endpoint while that is ready, and the cookie is `Secure` over HTTPS",
+	doc:   "a client keeps its endpoint while that is ready, and the cookie is `Secure` only over HTTPS",
 }, {
 	names: strings.Fields(`relative-redirects use-port-in-redirects disable-proxy-intercept-errors
 		ssl-prefer-server-ciphers upstream-hash-by-subset-size`),

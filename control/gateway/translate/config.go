@@ -61,7 +61,7 @@ func (g *gateway) render(s *snapshot, t *table, proxies Proxies) {
 			}
 			item(&clientAuth, auth)
 		}
-		for _, entry := range g.ingressClientAuth(p) {
+		for _, entry := range g.ingressClientAuth(t, p) {
 			item(&clientAuth, entry)
 		}
 	}

@@ -2,6 +2,7 @@ package translate
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"net/http"
 	"slices"
@@ -65,7 +66,7 @@ type IngressGateway struct {
 	ClientAuth []IngressClientAuth
 }
 
-// IngressClientAuth is an entry of ssl.client_auth. Without hosts, it applies to all.
+// IngressClientAuth is an entry of ssl.client_auth.
 type IngressClientAuth struct {
 	Hosts []string
 	Key   string // equal for equal entries, apart from their hosts; "" for no client certificates
@@ -104,6 +105,14 @@ func CheckIngressActions(regex string, actions []IngressAction) error {
 // FileName returns a name for a file that is unique to its content.
 func FileName(content []byte) string { return fileName(content) }
 
+// CheckHost returns an error unless a route can have the host, which may be a wildcard.
+func CheckHost(host string) error {
+	if p := checkHostname(host); p != nil {
+		return errors.New(p.message)
+	}
+	return nil
+}
+
 // IsOwnPort reports whether nodes or the controller use a port for management.
 func IsOwnPort(port int) bool {
 	const controllerPort, controllerAdminPort = 7400, 7401
@@ -138,6 +147,7 @@ func (c *compiler) addIngressRule(rule *IngressRule) {
 			err = cmp.Or(err, b.addBackends([]gatewayv1.HTTPBackendRef{{BackendRef: ref}}))
 		}
 		maps.Copy(b.files, a.Files)
+		c.restrictsAccess = c.restrictsAccess || a.Options["auth"] != nil || a.Options["ip"] != nil
 		c.services = appendServices(c.services, a.Options)
 
 		m.action = &action{keys: pairs(b.options), regexSize: regexSizes(b.options), fileBytes: totalSize(b.files)}
@@ -177,8 +187,8 @@ func (c *compiler) newIngressMatch(rule *IngressRule, own mapping) *match {
 	m.setPathKeys()
 
 	conditions, headers := mapping{}, mapping{}
-	if len(c.hostnames) > 0 && c.hostnames[0][0] == '*' {
-		headers["host"] = mapping{"regex": HostRegex(c.hostnames[0])}
+	if host := c.ingress.host(); strings.HasPrefix(host, "*") {
+		headers["host"] = mapping{"regex": HostRegex(host)}
 		m.specificity = specificityRadix
 	}
 	maps.Copy(conditions, own)
@@ -225,6 +235,44 @@ func (t *table) addVariants(m *match, sites []site) {
 	for _, variant := range m.variants {
 		t.addMatch(variant, sites)
 	}
+}
+
+// closedHosts has the hosts on which a namespace's Ingresses are not served, because they would get the
+// requests of a protected one that exceeds a limit. The value is the route of that Ingress.
+type closedHosts map[[2]string]*binding
+
+// add closes the hosts of such routes, and less specific ones. It reports whether any was still open.
+func (c closedHosts) add(bindings []*binding) (changed bool) {
+	for _, b := range bindings {
+		if b.ingress == nil || b.overLimit == nil || !b.rules.restrictsAccess {
+			continue
+		}
+		for pattern := range covering(b.ingress.host()) {
+			if key := [2]string{b.GetNamespace(), pattern}; c[key] == nil {
+				c[key], changed = b, true
+			}
+		}
+	}
+	return changed
+}
+
+func (c closedHosts) check(b *binding) *problem {
+	if len(c) == 0 || b.ingress == nil {
+		return nil
+	}
+	cause := c[[2]string{b.GetNamespace(), b.ingress.host()}]
+	if cause == nil || cause == b {
+		return nil
+	}
+	return problemf(reasonLimitExceeded, "not served, because it would get the requests of the Ingress %s, "+
+		"which restricts access and exceeds a limit", cause.GetName())
+}
+
+func (r *IngressRoute) host() string {
+	if len(r.Spec.Hostnames) == 0 {
+		return ""
+	}
+	return string(r.Spec.Hostnames[0])
 }
 
 // addPassthrough adds the TCP routes that take a host's connections from the HTTPS listeners.
@@ -274,20 +322,31 @@ func (g *gateway) servesOnlyIngress(p *port) bool {
 }
 
 // ingressClientAuth returns the port's entries of ssl.client_auth, and adds their files.
-func (g *gateway) ingressClientAuth(p *port) (entries []mapping) {
-	if g.ingress == nil || !p.secure {
+func (g *gateway) ingressClientAuth(t *table, p *port) (entries []mapping) {
+	if g.ingress == nil || len(g.ingress.ClientAuth) == 0 || !p.secure {
 		return nil
 	}
+	hasRoutes, protected := map[string]bool{}, map[string]bool{}
+	for s, matches := range t.slots {
+		hasRoutes[s.host] = hasRoutes[s.host] || s.port == p && len(matches) > 0
+	}
 	for _, rule := range g.ingress.ClientAuth {
-		entry := mapping{"mode": "off", "listeners": []string{p.listenerName()}}
-		maps.Copy(entry, rule.options)
-		maps.Copy(g.Files, rule.files)
-		if rule.Hosts == nil {
-			entries = append(entries, entry)
+		for _, host := range rule.Hosts {
+			protected[host] = rule.Key != ""
 		}
-		for hosts := range slices.Chunk(rule.Hosts, maxHostsPerRoute) {
-			entry = maps.Clone(entry)
-			entry["hosts"] = hosts
+	}
+	// A host whose catch-all exceeds a limit must keep the rule of the wildcard that gets its requests.
+	isOmitted := func(host string) bool {
+		_, parent, _ := strings.Cut(host, ".")
+		return !hasRoutes[host] || protected["*."+parent] && len(t.slots[slot{address{p, host}, catchAll}]) == 0 &&
+			host[0] != '*'
+	}
+
+	for _, rule := range g.ingress.ClientAuth {
+		maps.Copy(g.Files, rule.files)
+		for hosts := range slices.Chunk(slices.DeleteFunc(slices.Clone(rule.Hosts), isOmitted), maxHostsPerRoute) {
+			entry := mapping{"mode": "off", "listeners": []string{p.listenerName()}, "hosts": hosts}
+			maps.Copy(entry, rule.options)
 			entries = append(entries, entry)
 		}
 	}

@@ -82,7 +82,8 @@ func (g *gateway) placeRoutes() *table {
 	}
 	httpPaths := g.httpPaths()
 	const maxDivisor = 64
-	for divisor := 1; ; divisor *= 2 {
+	closed := closedHosts{}
+	for divisor := 1; ; {
 		n := len(g.bindings)
 		t := &table{
 			files: map[string][]byte{}, terminated: map[*listener][]string{}, slots: make(map[slot][]*match, n),
@@ -91,9 +92,13 @@ func (g *gateway) placeRoutes() *table {
 		}
 		fits := true
 		for _, b := range g.bindings {
-			fits = t.add(b, divisor) && fits
+			if b.overLimit = closed.check(b); b.overLimit == nil {
+				fits = t.add(b, divisor) && fits
+			}
 		}
-		if fits || divisor == maxDivisor {
+		if !fits && divisor < maxDivisor {
+			divisor *= 2
+		} else if !closed.add(g.bindings) {
 			t.isolateListeners(g)
 			slices.SortStableFunc(t.lines[rankedSection], func(a, b routeLine) int { return cmp.Compare(a.rank, b.rank) })
 			return t
