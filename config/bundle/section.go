@@ -36,6 +36,9 @@ func (s Section) Len() int { return len(s.resources) }
 // At returns the resource at index i.
 func (s Section) At(i int) Resource { return s.resources[i] }
 
+// Sum returns the hash of the body of the resource at index i.
+func (s Section) Sum(i int) Sum { return s.sums[i] }
+
 // Find returns the index of the named resource.
 func (s Section) Find(name string) (at int, ok bool) {
 	return slices.BinarySearchFunc(s.resources, name, func(r Resource, name string) int { return strings.Compare(r.Name, name) })

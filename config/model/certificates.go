@@ -22,8 +22,32 @@ const warnBeforeExpiry = 21 * 24 * time.Hour
 // ExpiresSoon reports whether a certificate's renewal is overdue. ACME clients renew when a third
 // of the lifetime is left, so a short-lived certificate is overdue only in its last quarter.
 func ExpiresSoon(leaf *x509.Certificate, now time.Time) bool {
-	lifetime := leaf.NotAfter.Sub(leaf.NotBefore)
-	return leaf.NotAfter.Sub(now) < min(warnBeforeExpiry, lifetime/4)
+	return (&LeafInfo{notBefore: leaf.NotBefore, notAfter: leaf.NotAfter}).ExpiresSoon(now)
+}
+
+// LeafInfo holds what a summary needs of a certificate, in a fraction of the memory.
+type LeafInfo struct {
+	names               []string
+	issuer, serial      string
+	notBefore, notAfter time.Time
+}
+
+// NewLeafInfo returns the LeafInfo of a certificate.
+func NewLeafInfo(leaf *x509.Certificate) LeafInfo {
+	info := LeafInfo{
+		names: CertificateNames(leaf), issuer: issuerOf(leaf), serial: hex.EncodeToString(leaf.SerialNumber.Bytes()),
+		notBefore: leaf.NotBefore, notAfter: leaf.NotAfter,
+	}
+	for _, ip := range leaf.IPAddresses {
+		info.names = append(info.names, ip.String())
+	}
+	return info
+}
+
+// ExpiresSoon is like the function of that name.
+func (l *LeafInfo) ExpiresSoon(now time.Time) bool {
+	lifetime := l.notAfter.Sub(l.notBefore)
+	return l.notAfter.Sub(now) < min(warnBeforeExpiry, lifetime/4)
 }
 
 // ParseLeaf returns the first certificate of a PEM chain, or nil if it is malformed.
@@ -78,20 +102,23 @@ const (
 
 // SummarizeCertificate describes a certificate as of now. The caller fills in the nodes.
 func SummarizeCertificate(leaf *x509.Certificate, source string, now time.Time) *operatorv1.CertificateSummary {
+	info := NewLeafInfo(leaf)
+	return info.Summarize(source, now)
+}
+
+// Summarize is like [SummarizeCertificate].
+func (l *LeafInfo) Summarize(source string, now time.Time) *operatorv1.CertificateSummary {
 	row := &operatorv1.CertificateSummary{
-		Names: CertificateNames(leaf), Issuer: issuerOf(leaf), Serial: hex.EncodeToString(leaf.SerialNumber.Bytes()),
-		Expires: timestamppb.New(leaf.NotAfter), Source: source, State: string(operatorv1.CertificateValid),
-	}
-	for _, ip := range leaf.IPAddresses {
-		row.Names = append(row.Names, ip.String())
+		Names: slices.Clone(l.names), Issuer: l.issuer, Serial: l.serial,
+		Expires: timestamppb.New(l.notAfter), Source: source, State: string(operatorv1.CertificateValid),
 	}
 	switch {
-	case now.After(leaf.NotAfter):
+	case now.After(l.notAfter):
 		row.State, row.Reason = string(operatorv1.CertificateExpired), "clients reject it"
-	case now.Before(leaf.NotBefore):
+	case now.Before(l.notBefore):
 		row.State = string(operatorv1.CertificatePending)
-		row.Reason = "not valid before " + leaf.NotBefore.UTC().Format(time.RFC3339)
-	case source == CertificateFromFile && ExpiresSoon(leaf, now):
+		row.Reason = "not valid before " + l.notBefore.UTC().Format(time.RFC3339)
+	case source == CertificateFromFile && l.ExpiresSoon(now):
 		row.State = string(operatorv1.CertificateExpiring)
 	}
 	state := row.CertificateState()

@@ -27,8 +27,8 @@ const (
 func (c *Inventory) expiring() (rows []*operatorv1.CertificateSummary) {
 	if a := c.o.Store.Active(); a != nil {
 		for _, leaf := range c.leavesIn(a.Bundle.Digest(), a.Number) {
-			if model.ExpiresSoon(leaf, c.o.Now()) {
-				rows = append(rows, model.SummarizeCertificate(leaf, model.CertificateFromFile, c.o.Now()))
+			if leaf.ExpiresSoon(c.o.Now()) {
+				rows = append(rows, leaf.Summarize(model.CertificateFromFile, c.o.Now()))
 			}
 		}
 	}

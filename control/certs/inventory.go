@@ -2,7 +2,7 @@ package certs
 
 import (
 	"cmp"
-	"crypto/x509"
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
@@ -28,9 +28,15 @@ type Inventory struct {
 	mu sync.Mutex // guards leaves
 	// leaves caches the parsed leaf certificates of the bundles in use. Parsing thousands of certificates for
 	// each status request would be too slow.
-	leaves map[bundle.Digest][]*x509.Certificate
+	leaves map[bundle.Digest][]*fileLeaf
 
 	reported map[string]string // last reported state, by issuer and serial; accessed only by Run
+}
+
+// fileLeaf is the leaf certificate of a resource. Bundles with the same resource share it.
+type fileLeaf struct {
+	model.LeafInfo
+	resource, raw bundle.Sum // the hashes of the resource and of the certificate
 }
 
 // NewInventory returns an inventory of file-based certificates and those managed by issuer.
@@ -62,20 +68,20 @@ func (c *Inventory) fromFiles(nodes []fleet.Node) []*operatorv1.CertificateSumma
 			revisions[digest] = n.Applied.GetRevision()
 		}
 	}
-	rows := make(map[string]*operatorv1.CertificateSummary)
+	rows := make(map[bundle.Sum]*operatorv1.CertificateSummary)
 	newestFirst := func(a, b bundle.Digest) int { return cmp.Compare(revisions[b], revisions[a]) }
 	for _, digest := range slices.SortedFunc(maps.Keys(servedBy), newestFirst) {
 		for _, leaf := range c.leavesIn(digest, revisions[digest]) {
-			if row := rows[string(leaf.Raw)]; row != nil {
+			if row := rows[leaf.raw]; row != nil {
 				row.Nodes = slices.Sorted(slices.Values(slices.Concat(row.Nodes, servedBy[digest])))
 				continue
 			}
-			row := model.SummarizeCertificate(leaf, model.CertificateFromFile, c.o.Now())
+			row := leaf.Summarize(model.CertificateFromFile, c.o.Now())
 			row.Nodes = servedBy[digest] // shared by all rows of the revision
 			if digest != active {
 				row.Reason = fmt.Sprintf("from revision %d, still served by these nodes", revisions[digest])
 			}
-			rows[string(leaf.Raw)] = row
+			rows[leaf.raw] = row
 		}
 	}
 	c.forgetExcept(servedBy)
@@ -83,7 +89,7 @@ func (c *Inventory) fromFiles(nodes []fleet.Node) []*operatorv1.CertificateSumma
 }
 
 // leavesIn returns the certificates of a revision, or nil if the history no longer has it.
-func (c *Inventory) leavesIn(digest bundle.Digest, revision uint64) []*x509.Certificate {
+func (c *Inventory) leavesIn(digest bundle.Digest, revision uint64) []*fileLeaf {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	leaves, ok := c.leaves[digest]
@@ -95,9 +101,9 @@ func (c *Inventory) leavesIn(digest bundle.Digest, revision uint64) []*x509.Cert
 				return nil
 			}
 		}
-		leaves = leavesOf(snapshot.Bundle.Section(model.KindCertificate))
+		leaves = c.leavesOf(snapshot.Bundle.Section(model.KindCertificate))
 		if c.leaves == nil {
-			c.leaves = make(map[bundle.Digest][]*x509.Certificate)
+			c.leaves = make(map[bundle.Digest][]*fileLeaf)
 		}
 		c.leaves[digest] = leaves
 	}
@@ -108,7 +114,7 @@ func (c *Inventory) leavesIn(digest bundle.Digest, revision uint64) []*x509.Cert
 func (c *Inventory) forgetExcept(used map[bundle.Digest][]string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.leaves, func(digest bundle.Digest, _ []*x509.Certificate) bool {
+	maps.DeleteFunc(c.leaves, func(digest bundle.Digest, _ []*fileLeaf) bool {
 		_, isUsed := used[digest]
 		return !isUsed
 	})
@@ -196,15 +202,27 @@ func markReplaced(files, issued []*operatorv1.CertificateSummary) {
 	}
 }
 
-func leavesOf(section bundle.Section) []*x509.Certificate {
-	leaves := make([]*x509.Certificate, 0, section.Len())
+// leavesOf parses the certificates of a section that no cached bundle has. The caller holds mu.
+func (c *Inventory) leavesOf(section bundle.Section) []*fileLeaf {
+	known := make(map[bundle.Sum]*fileLeaf, section.Len())
+	for _, leaves := range c.leaves {
+		for _, leaf := range leaves {
+			known[leaf.resource] = leaf
+		}
+	}
+
+	leaves := make([]*fileLeaf, 0, section.Len())
 	for i := range section.Len() {
+		if leaf := known[section.Sum(i)]; leaf != nil {
+			leaves = append(leaves, leaf)
+			continue
+		}
 		m := &resourcev1.Certificate{}
 		if section.At(i).Decode(m) != nil {
 			continue // written by a newer version
 		}
 		if leaf := model.ParseLeaf(m.GetChainPem()); leaf != nil {
-			leaves = append(leaves, leaf)
+			leaves = append(leaves, &fileLeaf{model.NewLeafInfo(leaf), section.Sum(i), sha256.Sum256(leaf.Raw)})
 		}
 	}
 	return leaves

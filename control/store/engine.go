@@ -114,6 +114,7 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 		})
 		over = yieldingTransport{e.conns, r.storage, 4 * conf.ElectionTimeout}
 	}
+	r.storage.soleVoter.Store(!e.network)
 	r.machine.resetDelivered()
 	var err error
 	if e.raft, err = raft.NewRaft(conf, r.machine, r.storage, r.storage, r.snapshots, over); err != nil {

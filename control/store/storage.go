@@ -52,6 +52,8 @@ type storage struct {
 	// 40 ms per follower just to get its term. Reading a 17 MB entry from bolt each time, plus the resulting
 	// garbage collection, would delay heartbeats.
 	large atomic.Pointer[raft.Log]
+	// soleVoter disables that cache, which only followers need.
+	soleVoter atomic.Bool
 }
 
 func newStorage(d disk, o Options) *storage {
@@ -143,7 +145,7 @@ func (s *storage) GetLog(index uint64, entry *raft.Log) error {
 // cacheLarge updates the large-entry cache after entries have been stored.
 func (s *storage) cacheLarge(entries []*raft.Log) {
 	for _, entry := range entries {
-		if len(entry.Data) >= largeEntry {
+		if len(entry.Data) >= largeEntry && !s.soleVoter.Load() {
 			s.large.Store(entry)
 		} else if large := s.large.Load(); large != nil && large.Index == entry.Index {
 			s.large.CompareAndSwap(large, nil)
