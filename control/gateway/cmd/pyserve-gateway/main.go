@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"syscall"
@@ -176,6 +177,10 @@ func (o *flags) run(ctx context.Context, options controller.Options) error {
 	// By default, client-go uses its connection to a vanished API server for another 45 s.
 	for _, name := range []string{"HTTP2_READ_IDLE_TIMEOUT_SECONDS", "HTTP2_PING_TIMEOUT_SECONDS"} {
 		os.Setenv(name, cmp.Or(os.Getenv(name), "5"))
+	}
+
+	if os.Getenv("GOGC") == "" { // most of the heap is long-lived, and the default would double it
+		debug.SetGCPercent(50)
 	}
 
 	listener, err := net.Listen("tcp", o.listen)
