@@ -18,6 +18,7 @@ import (
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 	"sigs.k8s.io/yaml"
 
+	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/gateway/ingress"
@@ -179,9 +180,7 @@ func (c *cluster) serve() {
 	c.translate()
 	gateway := c.result.Gateways[0]
 	resources := gateway.Resources
-	if gateway.Err != nil {
-		t.Fatalf("invalid config: %v\n%s", gateway.Err, gateway.Config())
-	}
+	expectEquivalentConfig(t, gateway)
 	if c.node == nil {
 		n, err := node.New(node.Options{Listen: "127.0.0.1:0", OwnPort: func(string) string { return "127.0.0.1:0" }})
 		if err != nil {
@@ -244,5 +243,27 @@ func (c *cluster) expectWarnings(want ...string) {
 		return strings.HasPrefix(got, f[0]+" "+f[1]+" ") && strings.Contains(got, f[2])
 	}) {
 		c.t.Errorf("got warnings\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+// expectEquivalentConfig checks that the config yields the Gateway's resources, apart from the
+// numbering of regexes.
+func expectEquivalentConfig(t *testing.T, g *translate.Gateway) {
+	t.Helper()
+	parsed, problems := config.Parse(g.Config(), func(name string) ([]byte, error) { return g.Files[name], nil }, config.AllowEmpty)
+	if parsed == nil || g.Err != nil {
+		t.Fatalf("invalid config: %v, %v\n%s", g.Err, problems, g.Config())
+	}
+	for name, route := range parsed.Routes {
+		route.Order = g.Resources.Routes[name].GetOrder()
+	}
+
+	want, wantErr := bundle.Encode(parsed)
+	got, gotErr := bundle.Encode(g.Resources)
+	if wantErr != nil || gotErr != nil {
+		t.Fatal(wantErr, gotErr)
+	}
+	if got.Digest() != want.Digest() {
+		t.Fatalf("the resources differ from the config by %.3000q\n%s", bundle.Between(want, got), g.Config())
 	}
 }
