@@ -58,13 +58,16 @@ type run struct {
 // Run checks the Ingresses among the objects.
 func Run(objects *Objects, options Options) (*Report, error) {
 	r := &run{Options: options, objects: objects}
-	r.report = &Report{Ingresses: []Ingress{}, Notes: append([]string{}, objects.notes...), Values: []*Values{}}
+	r.report = &Report{
+		Ingresses: []Ingress{}, Notes: append([]string{}, objects.notes...), Values: []*Values{},
+	}
 	controllers, installed := findControllers(objects)
 	r.installed = installed
 	controllers, others := assign(objects, controllers, installed)
 
 	if others > 0 {
-		r.notef("Not checked: %s of other controllers, or without a class.", visible.Count(others, "Ingress object"))
+		r.notef("Not checked: %s of other controllers, or without a class.",
+			visible.Count(others, "Ingress object"))
 	}
 	if len(controllers) > 1 {
 		r.notef("There are %d installations of ingress-nginx, and a cluster has one of PyServe. "+
@@ -75,7 +78,8 @@ func Run(objects *Objects, options Options) (*Report, error) {
 		r.checkController(c)
 	}
 	if objects.incomplete {
-		r.notef("Services, Secrets and ConfigMaps that could not be read are assumed to exist, and to be valid.")
+		r.notef("Services, Secrets and ConfigMaps that could not be read are assumed to exist, " +
+			"and to be valid.")
 	}
 
 	slices.SortFunc(r.report.Ingresses, func(a, b Ingress) int {
@@ -92,10 +96,12 @@ func (r *run) notef(format string, args ...any) {
 
 func (r *run) checkController(c *controller) {
 	if flag := c.unsupportedFlag(); flag != "" {
-		reason := fmt.Sprintf("ingress-nginx runs with --%s=%s. PyServe has no such setting, and would serve "+
+		reason := fmt.Sprintf("ingress-nginx runs with --%s=%s. PyServe has no such setting, and "+
+			"would serve "+
 			"other objects or read other annotations", flag, c.flags[flag])
 		for _, in := range c.ingresses {
-			r.report.Ingresses = append(r.report.Ingresses, Ingress{in.Namespace, in.Name, Refused, []string{reason}})
+			r.report.Ingresses = append(r.report.Ingresses,
+				Ingress{in.Namespace, in.Name, Refused, []string{reason}})
 		}
 		r.notef("%s.", reason)
 		return
@@ -112,7 +118,8 @@ func (r *run) checkController(c *controller) {
 	if r.installed != nil {
 		config = *r.installed
 		config.NginxConfig = cmp.Or(r.NginxConfig, config.NginxConfig, values.Ingress.NginxConfig)
-		r.notef("PyServe is installed with ingress.compatibility: nginx, so the results are for its current values.")
+		r.notef("PyServe is installed with ingress.compatibility: nginx, so the results are for " +
+			"its current values.")
 	}
 	wasIncomplete := r.objects.incomplete
 	results := r.predict(c, config)
@@ -130,11 +137,15 @@ func (r *run) predict(c *controller, config ingress.Config) (results []Ingress) 
 			config.Classes = append(config.Classes, class)
 		}
 	}
-	config.Gateway = types.NamespacedName{Namespace: cmp.Or(config.Gateway.Namespace, "pyserve-system"), Name: "ingress"}
+	config.Gateway = types.NamespacedName{
+		Namespace: cmp.Or(config.Gateway.Namespace, "pyserve-system"), Name: "ingress",
+	}
 	config.Incomplete = r.objects.incomplete
-	if namespace, name, ok := strings.Cut(config.NginxConfig, "/"); ok && r.objects.lookup("ConfigMap", namespace, name) == nil &&
+	if namespace, name, ok := strings.Cut(config.NginxConfig, "/"); ok &&
+		r.objects.lookup("ConfigMap", namespace, name) == nil &&
 		r.objects.incomplete {
-		r.notef("The ConfigMap %s could not be read, so the default settings are assumed.", config.NginxConfig)
+		r.notef("The ConfigMap %s could not be read, so the default settings are assumed.",
+			config.NginxConfig)
 		config.NginxConfig = "none"
 	}
 
@@ -144,19 +155,23 @@ func (r *run) predict(c *controller, config ingress.Config) (results []Ingress) 
 	objects.Lookup = r.objects.lookup
 	translated := new(translate.Translator).Translate(objects)
 	if unread := converter.Settings().Unread; len(unread) > 0 {
-		r.notef("These settings of %s have no effect on PyServe: %s.", config.NginxConfig, strings.Join(unread, ", "))
+		r.notef("These settings of %s have no effect on PyServe: %s.", config.NginxConfig,
+			strings.Join(unread, ", "))
 	}
 
 	if err := translated.Gateways[0].Err; err != nil {
-		r.objects.err = cmp.Or(r.objects.err, fmt.Errorf("the Ingresses cannot be served together: %w", err))
+		r.objects.err = cmp.Or(r.objects.err,
+			fmt.Errorf("the Ingresses cannot be served together: %w", err))
 	}
 
 	for _, report := range reports {
 		result := r.describe(report, translated)
-		if c.isSet("disable-catch-all") && report.Ingress.Spec.DefaultBackend != nil && result.Result != Refused {
+		if c.isSet("disable-catch-all") && report.Ingress.Spec.DefaultBackend != nil &&
+			result.Result != Refused {
 			result.Result = Differs
-			result.Notes = append(result.Notes, "PyServe serves it, but ingress-nginx does not, because of "+
-				"its defaultBackend and --disable-catch-all")
+			result.Notes = append(result.Notes,
+				"PyServe serves it, but ingress-nginx does not, because of "+
+					"its defaultBackend and --disable-catch-all")
 		}
 		results = append(results, result)
 	}
@@ -173,7 +188,9 @@ func gatewayObjects(name types.NamespacedName) *translate.Objects {
 	gateway.Spec.Listeners = []gatewayv1.Listener{
 		{Name: "http", Port: 80, Protocol: gatewayv1.HTTPProtocolType},
 		{Name: "https", Port: 443, Protocol: gatewayv1.HTTPSProtocolType, TLS: &gatewayv1.ListenerTLSConfig{
-			Options: map[gatewayv1.AnnotationKey]gatewayv1.AnnotationValue{translate.IngressCertificatesOption: "true"},
+			Options: map[gatewayv1.AnnotationKey]gatewayv1.AnnotationValue{
+				translate.IngressCertificatesOption: "true",
+			},
 		}},
 	}
 	return &translate.Objects{
@@ -195,10 +212,12 @@ func (r *run) describe(report ingress.Report, translated *translate.Result) Ingr
 		}
 	}
 	if r.installed == nil && r.usesExternalName(in) {
-		result.Notes = append(result.Notes, "an ExternalName Service is served only with the chart value ingress.externalNames")
+		result.Notes = append(result.Notes,
+			"an ExternalName Service is served only with the chart value ingress.externalNames")
 	}
 
-	if report.IsRefused() || translated.IngressFailures[types.NamespacedName{Namespace: in.Namespace, Name: in.Name}] {
+	name := types.NamespacedName{Namespace: in.Namespace, Name: in.Name}
+	if report.IsRefused() || translated.IngressFailures[name] {
 		result.Result = Refused
 	}
 	return result
@@ -228,7 +247,8 @@ func (r *Report) WriteText(w io.Writer) error {
 	if len(r.Ingresses) == 0 {
 		b.WriteString("No Ingress of ingress-nginx was found.\n")
 	} else {
-		fmt.Fprintf(&b, "\n%d same, %d with differences, %d refused\n", counts[Same], counts[Differs], counts[Refused])
+		fmt.Fprintf(&b, "\n%d same, %d with differences, %d refused\n", counts[Same],
+			counts[Differs], counts[Refused])
 	}
 
 	if len(r.Notes) > 0 {
@@ -242,7 +262,8 @@ func (r *Report) WriteText(w io.Writer) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(&b, "\n# Values for the chart. Install with nodes.service.type=ClusterIP first.\n%s", text)
+		fmt.Fprintf(&b, "\n# Values for the chart. Install with nodes.service.type=ClusterIP "+
+			"first.\n%s", text)
 	}
 	_, err := io.WriteString(w, b.String())
 	return err

@@ -75,9 +75,11 @@ func expectText(t *testing.T, text string, parts ...string) {
 }
 
 func TestResults(t *testing.T) {
-	report, text := runOn(t, manifest("a", "nginx", "@proxy-buffer-size: 16k, @auth-type: basic, @auth-secret: absent")+
+	report, text := runOn(t, manifest("a", "nginx",
+		"@proxy-buffer-size: 16k, @auth-type: basic, @auth-secret: absent")+
 		manifest("b", "nginx", "@limit-rps: '5'")+manifest("c", "nginx", "@server-snippet: x")+
-		manifest("d", "nginx", "@backend-protocol: FCGI")+manifest("e", "pyserve", "")+manifest("f", "other", "@server-snippet: x")+
+		manifest("d", "nginx", "@backend-protocol: FCGI")+manifest("e", "pyserve", "")+manifest("f",
+		"other", "@server-snippet: x")+
 		manifest("g", "nginx", "@server-snippet: x, pyserve.io/ignore-annotations: server-snippet")+manifest("h", "nginx", "")+`
 ---
 {apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {name: other}, spec: {controller: example.com/other}}
@@ -85,13 +87,16 @@ func TestResults(t *testing.T) {
 {apiVersion: v1, kind: Service, metadata: {name: h}, spec: {type: ExternalName, externalName: example.com}}`)
 
 	expectResults(t, report, "a=same b=differs c=refused d=refused e=same g=differs h=same")
-	expectText(t, text, "3 same, 2 with differences, 2 refused", "Not checked: 1 Ingress object", "classes:\n  - nginx\n",
+	expectText(t, text, "3 same, 2 with differences, 2 refused", "Not checked: 1 Ingress object",
+		"classes:\n  - nginx\n",
 		"externalNames: true", "nginxConfig: none", "type: ClusterIP", "default settings are assumed")
 }
 
 func TestInstallation(t *testing.T) {
-	report, text := runOn(t, manifest("a", "nginx", "@ssl-passthrough: 'true'")+manifest("b", "nginx", "@enable-modsecurity: 'false'")+
-		deployment("edge", "--configmap=$(POD_NAMESPACE)/settings, --enable-ssl-passthrough, --default-ssl-certificate, edge/tls, "+
+	report, text := runOn(t, manifest("a", "nginx", "@ssl-passthrough: 'true'")+manifest("b",
+		"nginx", "@enable-modsecurity: 'false'")+
+		deployment("edge", "--configmap=$(POD_NAMESPACE)/settings, --enable-ssl-passthrough, "+
+			"--default-ssl-certificate, edge/tls, "+
 			"--tcp-services-configmap=edge/tcp")+`
 ---
 apiVersion: v1
@@ -109,7 +114,8 @@ items:
     spec: {type: LoadBalancer, selector: {app: nginx}, loadBalancerSourceRanges: [10.0.0.0/8]}`)
 
 	expectResults(t, report, "a=refused b=same")
-	expectText(t, text, "edge/nginx is internal", "source ranges 10.0.0.0/8", "22 (git/shell:22)", "no effect on PyServe: use-gzip",
+	expectText(t, text, "edge/nginx is internal", "source ranges 10.0.0.0/8", "22 (git/shell:22)",
+		"no effect on PyServe: use-gzip",
 		"you need: external-dns")
 	got, _ := yaml.Marshal(report.Values[0])
 	const want = `ingress:
@@ -142,21 +148,26 @@ func TestValuesOmitUnknownClasses(t *testing.T) {
 }
 
 func TestUnsupportedFlags(t *testing.T) {
-	for _, flag := range []string{"--annotations-prefix=ingress.kubernetes.io", "--watch-namespace=a", "--watch-namespace-selector=a=b"} {
+	for _, flag := range []string{"--annotations-prefix=ingress.kubernetes.io",
+		"--watch-namespace=a", "--watch-namespace-selector=a=b"} {
 		report, text := runOn(t, manifest("a", "nginx", "")+deployment("edge", flag))
 		expectResults(t, report, "a=refused")
 		expectText(t, text, flag)
 	}
-	report, _ := runOn(t, manifest("a", "nginx", "")+deployment("edge", "--annotations-prefix=nginx.ingress.kubernetes.io, --watch-namespace="))
+	report, _ := runOn(t, manifest("a", "nginx", "")+deployment("edge",
+		"--annotations-prefix=nginx.ingress.kubernetes.io, --watch-namespace="))
 	expectResults(t, report, "a=same")
 }
 
 func TestTwoInstallations(t *testing.T) {
 	at := func(ip string) string { return "status: {loadBalancer: {ingress: [{ip: " + ip + "}]}}\n" }
-	report, text := runOn(t, manifest("a", "nginx", "")+at("192.0.2.1")+manifest("b", "internal", "")+at("10.0.0.1")+
-		deployment("outer", "--v=1")+deployment("inner", "--controller-class=example.com/inner, --ingress-class=internal"))
+	report, text := runOn(t, manifest("a", "nginx", "")+at("192.0.2.1")+manifest("b", "internal",
+		"")+at("10.0.0.1")+
+		deployment("outer", "--v=1")+deployment("inner",
+		"--controller-class=example.com/inner, --ingress-class=internal"))
 	expectResults(t, report, "a=same b=same")
-	expectText(t, text, "internal at 10.0.0.1; nginx at 192.0.2.1", "classes:\n  - internal\n  c", "classes:\n  - nginx\n  c")
+	expectText(t, text, "internal at 10.0.0.1; nginx at 192.0.2.1", "classes:\n  - internal\n  c",
+		"classes:\n  - nginx\n  c")
 }
 
 func TestFormsOfFiles(t *testing.T) {
@@ -169,9 +180,11 @@ func TestFormsOfFiles(t *testing.T) {
 		stream = append(stream, value...)
 	}
 
-	for _, text := range []string{"\uFEFF" + strings.ReplaceAll(clean, "\n", "\r\n"), wide.String(), string(stream), "# a\n---\n- 1\n" + clean} {
+	for _, text := range []string{"\uFEFF" + strings.ReplaceAll(clean, "\n", "\r\n"), wide.String(),
+		string(stream), "# a\n---\n- 1\n" + clean} {
 		dir := t.TempDir()
-		for name, content := range map[string]string{"a/b.YML": text, "README.md": "{", ".git/x.yaml": "{"} {
+		for name, content := range map[string]string{"a/b.YML": text, "README.md": "{",
+			".git/x.yaml": "{"} {
 			os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700)
 			if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
 				t.Fatal(err)
@@ -190,7 +203,8 @@ func TestFormsOfFiles(t *testing.T) {
 		strings.ReplaceAll(clean, "io/v1", "io/v1beta1"): "apiVersion",
 		manifest("a", "nginx", "@ssl-redirect: false"):   "annotations",
 	} {
-		if _, err := ReadFiles([]string{"-"}, strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := ReadFiles([]string{"-"}, strings.NewReader(text)); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want an error with %q", text, err, want)
 		}
 	}

@@ -45,9 +45,11 @@ func runs(c corev1.Container, program string) bool {
 }
 
 func nginxContainer(t *corev1.PodTemplateSpec) *corev1.Container {
-	labeled := t.Labels["app.kubernetes.io/name"] == "ingress-nginx" && t.Labels["app.kubernetes.io/component"] == "controller"
+	labeled := t.Labels["app.kubernetes.io/name"] == "ingress-nginx" &&
+		t.Labels["app.kubernetes.io/component"] == "controller"
 	return findContainer(t, func(c corev1.Container) bool {
-		return runs(c, "nginx-ingress-controller") || strings.Contains(c.Image, "ingress-nginx/controller") ||
+		return runs(c, "nginx-ingress-controller") ||
+			strings.Contains(c.Image, "ingress-nginx/controller") ||
 			labeled && (c.Name == "controller" || len(t.Spec.Containers) == 1)
 	})
 }
@@ -102,7 +104,8 @@ func (c *controller) isSet(flag string) bool {
 
 func (c *controller) id() string { return cmp.Or(c.flags["controller-class"], "k8s.io/ingress-nginx") }
 
-// serves reports whether the controller serves an Ingress. owner is the controller of its IngressClass, or "".
+// serves reports whether the controller serves an Ingress. owner is the controller of its
+// IngressClass, or "".
 func (c *controller) serves(in *networkingv1.Ingress, owner string) bool {
 	class := ingress.ClassOf(in)
 	if class == "" {
@@ -155,7 +158,9 @@ func findControllers(o *Objects) (controllers []*controller, installed *ingress.
 			continue
 		}
 		found := newController(w.GetNamespace(), templateOf(w))
-		if !slices.ContainsFunc(controllers, func(c *controller) bool { return c.namespace == found.namespace && c.id() == found.id() }) {
+		if !slices.ContainsFunc(controllers, func(c *controller) bool {
+			return c.namespace == found.namespace && c.id() == found.id()
+		}) {
 			controllers = append(controllers, found)
 		}
 	}
@@ -175,7 +180,9 @@ func installedConfig(c *corev1.Container, namespace string) *ingress.Config {
 
 // assign gives each Ingress to the installation that serves it. It adds one with unknown flags for
 // those of ingress-nginx or PyServe that have none, and returns the number of other Ingresses.
-func assign(o *Objects, controllers []*controller, installed *ingress.Config) (_ []*controller, others int) {
+func assign(
+	o *Objects, controllers []*controller, installed *ingress.Config,
+) (_ []*controller, others int) {
 	owners := map[string]string{}
 	for _, class := range all[*networkingv1.IngressClass](o) {
 		owners[class.Name] = class.Spec.Controller
@@ -189,7 +196,8 @@ func assign(o *Objects, controllers []*controller, installed *ingress.Config) (_
 		class := ingress.ClassOf(in)
 		owner, hasClass := owners[class]
 		i := slices.IndexFunc(controllers, func(c *controller) bool { return c.serves(in, owner) })
-		isNginx := i >= 0 || strings.Contains(owner, "ingress-nginx") || slices.Contains(installed.Classes, class)
+		isNginx := i >= 0 || strings.Contains(owner, "ingress-nginx") ||
+			slices.Contains(installed.Classes, class)
 		isOwn := owner == translate.ControllerName || class == "" && installed.WatchIngressWithoutClass
 		// Manifests may lack the IngressClass, and get the default class when they are applied.
 		isLikely := o.get == nil && !hasClass && (class == "" || class == "pyserve" ||

@@ -97,7 +97,8 @@ func ReadCluster(ctx context.Context, c client.Reader) (*Objects, error) {
 			return nil, nil // no object has such a name
 		}
 		object := kinds["v1 "+key.kind]()
-		if err := c.Get(ctx, types.NamespacedName{Namespace: key.namespace, Name: key.name}, object); err != nil {
+		if err := c.Get(ctx, types.NamespacedName{Namespace: key.namespace, Name: key.name},
+			object); err != nil {
 			return nil, err
 		}
 		return object, nil
@@ -143,7 +144,8 @@ func (o *Objects) list(ctx context.Context, c client.Reader, kind string, empty 
 }
 
 func (o *Objects) add(kind string, object client.Object) {
-	if template := templateOf(object); template != nil && nginxContainer(template) == nil && ownContainer(template) == nil {
+	if template := templateOf(object); template != nil && nginxContainer(template) == nil &&
+		ownContainer(template) == nil {
 		return
 	}
 	o.byKey[objectKey{kind, object.GetNamespace(), object.GetName()}] = object
@@ -171,16 +173,19 @@ func (o *Objects) readTree(root string) error {
 		return o.readFile(root)
 	}
 	// The separator makes WalkDir follow a link to a directory.
-	return filepath.WalkDir(root+string(filepath.Separator), func(path string, entry fs.DirEntry, err error) error {
-		hidden := err == nil && strings.HasPrefix(entry.Name(), ".") && filepath.Clean(path) != filepath.Clean(root)
-		switch extension := strings.ToLower(filepath.Ext(path)); {
-		case hidden && entry.IsDir():
-			return fs.SkipDir
-		case err != nil || hidden || entry.IsDir() || !slices.Contains([]string{".yaml", ".yml", ".json"}, extension):
-			return err
-		}
-		return o.readFile(path)
-	})
+	return filepath.WalkDir(root+string(filepath.Separator),
+		func(path string, entry fs.DirEntry, err error) error {
+			hidden := err == nil && strings.HasPrefix(entry.Name(), ".") &&
+				filepath.Clean(path) != filepath.Clean(root)
+			switch extension := strings.ToLower(filepath.Ext(path)); {
+			case hidden && entry.IsDir():
+				return fs.SkipDir
+			case err != nil || hidden || entry.IsDir() ||
+				!slices.Contains([]string{".yaml", ".yml", ".json"}, extension):
+				return err
+			}
+			return o.readFile(path)
+		})
 }
 
 func (o *Objects) readFile(path string) error {
@@ -202,7 +207,8 @@ func (o *Objects) read(name string, r io.Reader) error {
 	}
 	// A byte order mark also precedes later documents if files were concatenated.
 	text = bytes.ReplaceAll(syntax.ToUTF8(text), []byte("\uFEFF"), nil)
-	text = bytes.ReplaceAll(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), []byte("\r"), []byte("\n"))
+	text = bytes.ReplaceAll(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), []byte("\r"),
+		[]byte("\n"))
 
 	documents := utilyaml.NewYAMLReader(bufio.NewReader(bytes.NewReader(text)))
 	for n := 1; ; n++ {
@@ -262,7 +268,8 @@ func (o *Objects) addJSON(value []byte) error {
 
 	create := kinds[head.APIVersion+" "+head.Kind]
 	if create == nil && head.Kind == "Ingress" {
-		return fmt.Errorf("an Ingress must have the apiVersion networking.k8s.io/v1, not %q", head.APIVersion)
+		return fmt.Errorf("an Ingress must have the apiVersion networking.k8s.io/v1, not %q",
+			head.APIVersion)
 	} else if create == nil {
 		return nil
 	}
@@ -282,8 +289,10 @@ func (o *Objects) addJSON(value []byte) error {
 			secret.Data[key] = []byte(text)
 		}
 	}
-	if earlier := o.byKey[objectKey{head.Kind, object.GetNamespace(), object.GetName()}]; earlier != nil && head.Kind == "Ingress" {
-		o.notes = append(o.notes, "The files have several Ingresses named "+nameOf(object)+"; only the last was checked.")
+	if earlier := o.byKey[objectKey{head.Kind, object.GetNamespace(),
+		object.GetName()}]; earlier != nil && head.Kind == "Ingress" {
+		o.notes = append(o.notes,
+			"The files have several Ingresses named "+nameOf(object)+"; only the last was checked.")
 	}
 	o.add(head.Kind, object)
 	return nil

@@ -47,9 +47,12 @@ func (r *run) values(c *controller) *Values {
 	for _, in := range c.ingresses {
 		class := ingress.ClassOf(in)
 		if class == "" && r.objects.get == nil && !config.WatchIngressWithoutClass {
-			r.notef("An Ingress without a class is assumed to get that of ingress-nginx when it is applied.")
-		} else if class != "" && class != "pyserve" && r.objects.get == nil && !slices.Contains(c.classes, class) {
-			r.notef("The class %s is assumed to be ingress-nginx's. If so, add it to ingress.classes.", class)
+			r.notef("An Ingress without a class is assumed to get that of ingress-nginx when it " +
+				"is applied.")
+		} else if class != "" && class != "pyserve" && r.objects.get == nil &&
+			!slices.Contains(c.classes, class) {
+			r.notef("The class %s is assumed to be ingress-nginx's. If so, add it to "+
+				"ingress.classes.", class)
 		}
 	}
 
@@ -98,13 +101,14 @@ func (r *run) usesExternalName(in *networkingv1.Ingress) bool {
 
 var (
 	// internalAnnotation matches KEY=VALUE of the annotations that keep a load balancer off the internet.
-	internalAnnotation = regexp.MustCompile(`(?i)(internal|private)[^=]*=(true|0\.0\.0\.0/0|subnet|enabled)|=(internal|private|intranet|inner)$|` +
-		`disable-public-network=true`)
+	internalAnnotation = regexp.MustCompile(`(?i)(internal|private)[^=]*=(true|0\.0\.0\.0/0|subnet|enabled)|` +
+		`=(internal|private|intranet|inner)$|disable-public-network=true`)
 	// limitAnnotation matches those that also decide who can connect, and how.
-	limitAnnotation = regexp.MustCompile(`(?i)^[^=]*(internal|private|scheme|source-ranges|prefix-lists|security-group|allow|firewall|` +
-		`subnet|pool|proxy-?protocol|load-balancer-type|target-type)`)
+	limitAnnotation = regexp.MustCompile(`(?i)^[^=]*(internal|private|scheme|source-ranges|prefix-lists|` +
+		`security-group|allow|firewall|subnet|pool|proxy-?protocol|load-balancer-type|target-type)`)
 	// toolAnnotation matches those that do not configure a load balancer.
-	toolAnnotation = regexp.MustCompile(`^(kubectl\.kubernetes\.io|meta\.helm\.sh|argocd\.argoproj\.io)/|allocated-from`)
+	toolAnnotation = regexp.MustCompile(
+		`^(kubectl\.kubernetes\.io|meta\.helm\.sh|argocd\.argoproj\.io)/|allocated-from`)
 )
 
 // services returns the Services through which clients reach the controller.
@@ -113,7 +117,8 @@ func (r *run) services(c *controller) (found []*corev1.Service) {
 		selects := s.Namespace == c.namespace && len(s.Spec.Selector) > 0 &&
 			labels.SelectorFromSet(s.Spec.Selector).Matches(labels.Set(c.podLabels))
 		named := (c.podLabels == nil || s.Namespace == c.namespace && len(s.Spec.Selector) == 0) &&
-			(s.Labels["app.kubernetes.io/name"] == "ingress-nginx" || strings.Contains(s.Name, "ingress-nginx-controller"))
+			(s.Labels["app.kubernetes.io/name"] == "ingress-nginx" ||
+				strings.Contains(s.Name, "ingress-nginx-controller"))
 		auxiliary := strings.HasSuffix(s.Name, "-admission") || strings.HasSuffix(s.Name, "-metrics") ||
 			strings.HasSuffix(s.Name, "-defaultbackend")
 		if (selects || named) && !auxiliary {
@@ -132,7 +137,8 @@ func limitsOf(s *corev1.Service) (limits []string) {
 	for _, key := range slices.Sorted(maps.Keys(s.Annotations)) {
 		if key == corev1.AnnotationLoadBalancerSourceRangesKey {
 			ranges = append(slices.Clip(ranges), s.Annotations[key])
-		} else if internalAnnotation.MatchString(key+"="+s.Annotations[key]) && !toolAnnotation.MatchString(key) {
+		} else if internalAnnotation.MatchString(key+"="+s.Annotations[key]) &&
+			!toolAnnotation.MatchString(key) {
 			limits = append(limits, "is internal ("+key+")")
 		}
 	}
@@ -156,27 +162,33 @@ func (r *run) serviceValues(c *controller) serviceValues {
 		}
 	}
 
-	s := slices.MaxFunc(services, func(a, b *corev1.Service) int { return len(limitsOf(a)) - len(limitsOf(b)) })
+	s := slices.MaxFunc(services, func(a, b *corev1.Service) int {
+		return len(limitsOf(a)) - len(limitsOf(b))
+	})
 	if len(services) > 1 {
-		r.notef("ingress-nginx has %d Services, and PyServe has one. The values follow %s.", len(services), nameOf(s))
+		r.notef("ingress-nginx has %d Services, and PyServe has one. The values follow %s.",
+			len(services), nameOf(s))
 	}
 	v := serviceValues{
 		Type: cmp.Or(s.Spec.Type, corev1.ServiceTypeClusterIP), Annotations: map[string]string{},
-		LoadBalancerClass: s.Spec.LoadBalancerClass, LoadBalancerSourceRanges: s.Spec.LoadBalancerSourceRanges,
+		LoadBalancerClass:        s.Spec.LoadBalancerClass,
+		LoadBalancerSourceRanges: s.Spec.LoadBalancerSourceRanges,
 	}
 
 	var omitted []string
 	for _, key := range slices.Sorted(maps.Keys(s.Annotations)) {
 		switch pair := key + "=" + s.Annotations[key]; {
 		case toolAnnotation.MatchString(key):
-		case !strings.HasPrefix(key, "external-dns.") && (internalAnnotation.MatchString(pair) || limitAnnotation.MatchString(pair)):
+		case !strings.HasPrefix(key, "external-dns.") &&
+			(internalAnnotation.MatchString(pair) || limitAnnotation.MatchString(pair)):
 			v.Annotations[key] = s.Annotations[key]
 		default:
 			omitted = append(omitted, key)
 		}
 	}
 	if omitted != nil {
-		r.notef("The values omit these annotations of the Service %s, since they may claim its address or name. "+
+		r.notef("The values omit these annotations of the Service %s, since they may claim its "+
+			"address or name. "+
 			"Copy those that you need: %s.", nameOf(s), strings.Join(omitted, ", "))
 	}
 	return v
@@ -211,7 +223,8 @@ func (r *run) noteAddresses(controllers []*controller) {
 		for _, in := range c.ingresses {
 			class := ingress.ClassOf(in)
 			for _, point := range in.Status.LoadBalancer.Ingress {
-				if address := cmp.Or(point.IP, point.Hostname); class != "pyserve" && !slices.Contains(byClass[class], address) {
+				if address := cmp.Or(point.IP, point.Hostname); class != "pyserve" &&
+					!slices.Contains(byClass[class], address) {
 					byClass[class] = append(byClass[class], address)
 				}
 			}
@@ -226,7 +239,8 @@ func (r *run) noteAddresses(controllers []*controller) {
 		parts = append(parts, cmp.Or(class, "no class")+" at "+addresses)
 	}
 	if len(distinct) > 1 {
-		r.notef("These classes have different addresses today: %s. PyServe serves all of ingress.classes at one "+
+		r.notef("These classes have different addresses today: %s. PyServe serves all of "+
+			"ingress.classes at one "+
 			"address, so list only those that the same clients may reach.", strings.Join(parts, "; "))
 	}
 }

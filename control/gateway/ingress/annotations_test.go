@@ -49,11 +49,13 @@ func (c *cluster) configMap(name, text string) {
 	c.objects.ConfigMaps = append(c.objects.ConfigMaps, object[corev1.ConfigMap](c, name, text))
 }
 
-// effects has the tests of the annotations' effects on requests. Each cluster has the Services app and canary.
+// effects has the tests of the annotations' effects on requests. Each cluster has the Services app
+// and canary.
 var effects = map[string]func(c *cluster){
 	"redirects": redirects, "whole host": wholeHost, "rewrites": rewrites, "address lists": addressLists,
 	"basic auth": basicAuth, "forward auth": forwardAuth, "client certificates": clientCertificates,
-	"rate limits": rateLimits, "CORS": cors, "body size": bodySize, "timeouts": timeouts, "retries": retries,
+	"rate limits": rateLimits, "CORS": cors, "body size": bodySize, "timeouts": timeouts,
+	"retries":   retries,
 	"protocols": protocols, "affinity": affinity, "balancing": balancing, "canary": canary,
 	"passthrough": passthrough, "other backends": otherBackends, "response headers": responseHeaders,
 }
@@ -70,7 +72,8 @@ func TestEffectsOfAnnotations(t *testing.T) {
 			ran++
 			for _, r := range c.reports {
 				for key := range r.Ingress.Annotations {
-					used[strings.TrimPrefix(key, nginx)] = used[strings.TrimPrefix(key, nginx)] || !r.IsRefused()
+					used[strings.TrimPrefix(key, nginx)] = used[strings.TrimPrefix(key, nginx)] ||
+						!r.IsRefused()
 				}
 			}
 		})
@@ -90,7 +93,8 @@ func TestEffectsOfAnnotations(t *testing.T) {
 }
 
 func redirects(c *cluster) {
-	c.site("permanent", "permanent-redirect=https://new.example/a", "whitelist-source-range=192.0.2.1", "force-ssl-redirect=true")
+	c.site("permanent", "permanent-redirect=https://new.example/a",
+		"whitelist-source-range=192.0.2.1", "force-ssl-redirect=true")
 	c.site("code", "permanent-redirect=https://new.example$request_uri", "permanent-redirect-code=308")
 	c.site("temporal", "temporal-redirect=https://later.example", "permanent-redirect=https://new.example")
 	c.site("temporal-code", "temporal-redirect=/maintenance?from=$host", "temporal-redirect-code=307")
@@ -112,9 +116,12 @@ func wholeHost(c *cluster) {
 	pair := certtest.New(c.t).Issue(c.t, "www.a.com", "a.com")
 	c.secret("ns/tls", pair)
 	c.site("root")
-	c.annotated("app-root", rules(rule("root", "Prefix /ui app")), "app-root=/ui/", "whitelist-source-range=192.0.2.1")
-	c.annotated("www", withTLS("www.a.com", "tls")+rules(rule("www.a.com", "Prefix / app")), "from-to-www-redirect=true")
-	c.site("b.com", "from-to-www-redirect=true", "server-alias=c.com, root", "denylist-source-range=192.0.2.1")
+	c.annotated("app-root", rules(rule("root", "Prefix /ui app")), "app-root=/ui/",
+		"whitelist-source-range=192.0.2.1")
+	c.annotated("www", withTLS("www.a.com", "tls")+rules(rule("www.a.com", "Prefix / app")),
+		"from-to-www-redirect=true")
+	c.site("b.com", "from-to-www-redirect=true", "server-alias=c.com, root",
+		"denylist-source-range=192.0.2.1")
 	c.annotated("private", rules(rule("b.com", "Prefix /private app")), "whitelist-source-range=192.0.2.1")
 	c.serve()
 
@@ -144,9 +151,11 @@ func rewrites(c *cluster) {
 	c.serve()
 
 	for request, want := range map[string]string{
-		"strip/API/x%20y?q=1": "strip/x%20y?q=1", "strip/api": "strip/", "whole/older/x?q=1": "whole/?q=1", "same/x": "same/x",
-		"missing/a/x": "missing/b/", "group/api/x/y": "group/x/y", "query/item/7?q=1": "query/show.php?q=1&id=7",
-		"vhost/x": "app.ns.svc:80/x", "args/x?q=1": "args/base/x?q=1&a=b%20c", "unknown/a/b": "unknown/a/b",
+		"strip/API/x%20y?q=1": "strip/x%20y?q=1", "strip/api": "strip/",
+		"whole/older/x?q=1": "whole/?q=1", "same/x": "same/x",
+		"missing/a/x": "missing/b/", "group/api/x/y": "group/x/y",
+		"query/item/7?q=1": "query/show.php?q=1&id=7",
+		"vhost/x":          "app.ns.svc:80/x", "args/x?q=1": "args/base/x?q=1&a=b%20c", "unknown/a/b": "unknown/a/b",
 	} {
 		c.expectHeaders(c.expectWith(request, "app"), "Received", want)
 	}
@@ -165,15 +174,19 @@ func addressLists(c *cluster) {
 	c.site("other", "whitelist-source-range=192.0.2.7/24,2001:db8::/32")
 	c.site("denied", "whitelist-source-range=0.0.0.0/0", "denylist-source-range=127.0.0.0/8")
 	c.site("empty", "whitelist-source-range=")
-	c.annotated("acme", rules(rule("acme", "Prefix /.well-known/acme-challenge app")), "whitelist-source-range=192.0.2.1")
+	c.annotated("acme", rules(rule("acme", "Prefix /.well-known/acme-challenge app")),
+		"whitelist-source-range=192.0.2.1")
 	c.site("any-inside", append(login, "whitelist-source-range=127.0.0.0/8")...)
 	c.site("any-outside", append(login, "whitelist-source-range=192.0.2.0/24")...)
-	c.site("any-denied", append(login, "whitelist-source-range=127.0.0.0/8", "denylist-source-range=127.0.0.1")...)
+	c.site("any-denied", append(login, "whitelist-source-range=127.0.0.0/8",
+		"denylist-source-range=127.0.0.1")...)
 	c.site("any-alone", "satisfy=any", "whitelist-source-range=192.0.2.0/24")
-	c.site("all", "auth-type=basic", "auth-secret=users", "satisfy=all", "whitelist-source-range=192.0.2.0/24")
+	c.site("all", "auth-type=basic", "auth-secret=users", "satisfy=all",
+		"whitelist-source-range=192.0.2.0/24")
 	c.serve()
 
-	c.expect("allowed/ app", "other/ 403", "denied/ 403", "empty/ app", "acme/.well-known/acme-challenge/t 403",
+	c.expect("allowed/ app", "other/ 403", "denied/ 403", "empty/ app",
+		"acme/.well-known/acme-challenge/t 403",
 		"any-inside/ app", "any-outside/ 401", "any-denied/ 401", "any-alone/ 403")
 	c.expectWith("other/", "403", "X-Forwarded-For", "192.0.2.1")
 	c.expectWith("any-outside/", "app", "Authorization", ann)
@@ -186,7 +199,8 @@ func basicAuth(c *cluster) {
 	c.data("ns/map", map[string][]byte{"ann": []byte("{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=")})
 	c.site("file", "auth-type=basic", "auth-secret=ns/users", "auth-realm=Staff only")
 	c.site("map", "auth-type=basic", "auth-secret=map", "auth-secret-type=auth-map")
-	c.annotated("acme", rules(rule("file", "Prefix /.well-known/acme-challenge/t canary")), "auth-type=basic", "auth-secret=users")
+	c.annotated("acme", rules(rule("file", "Prefix /.well-known/acme-challenge/t canary")),
+		"auth-type=basic", "auth-secret=users")
 	c.serve()
 
 	if got := c.expectWith("file/", "401").Header.Get("WWW-Authenticate"); !strings.HasPrefix(got, `Basic realm="Staff only"`) {
@@ -195,7 +209,8 @@ func basicAuth(c *cluster) {
 	c.expectHeaders(c.expectWith("file/", "app", "Authorization", ann), ">Authorization", "")
 	c.expectWith("file/", "401", "Authorization", "Basic YW5uOndyb25n")
 	c.expectWith("map/", "app", "Authorization", ann)
-	c.expect("map/ 401", "file/.well-known/acme-challenge/t canary", "file/.well-known/acme-challenge/x 401")
+	c.expect("map/ 401", "file/.well-known/acme-challenge/t canary",
+		"file/.well-known/acme-challenge/x 401")
 	c.expectWarnings("ns/map Invalid weak")
 }
 
@@ -216,7 +231,8 @@ func forwardAuth(c *cluster) {
 	last := c.authService(&tls.Config{})
 	c.configMap("ns/headers", "data: {X-Site: $http_host, X-Token: $http_x_key}")
 	const service = "auth-url=https://auth.test/verify"
-	c.site("plain", service, "auth-response-headers=X-User, X-Groups", "auth-method=GET", "auth-proxy-set-headers=ns/headers",
+	c.site("plain", service, "auth-response-headers=X-User, X-Groups", "auth-method=GET",
+		"auth-proxy-set-headers=ns/headers",
 		"auth-request-redirect=https://back.example", "enable-global-auth=false")
 	c.site("appended", service, "auth-signin=https://login.example/start")
 	c.site("own", service, "auth-signin=https://$host/oauth2/start?rd=$escaped_request_uri")
@@ -224,11 +240,15 @@ func forwardAuth(c *cluster) {
 	c.site("auth.test", "auth-url=https://$host/oauth2/$service_name")
 	c.serve()
 
-	c.expectHeaders(c.expectWith("plain/x?q=1", "app", "Verdict", "204", "X-User", "root", "X-Groups", "admins", "X-Key", "k"),
+	c.expectHeaders(c.expectWith("plain/x?q=1", "app", "Verdict", "204", "X-User", "root",
+		"X-Groups", "admins", "X-Key", "k"),
 		">X-User", "ann", ">X-Groups", "")
-	c.expectHeaders(&http.Response{Header: last.Load().Header}, "X-Original-Url", "http://plain/x?q=1", "X-Original-Method", "GET",
-		"X-Site", "plain", "X-Token", "k", "X-Auth-Request-Redirect", "https://back.example", "X-Scheme", "http")
-	for verdict, want := range map[string]string{"401": "401", "403": "403", "302": "500", "404": "500", "503": "500"} {
+	c.expectHeaders(&http.Response{Header: last.Load().Header}, "X-Original-Url",
+		"http://plain/x?q=1", "X-Original-Method", "GET",
+		"X-Site", "plain", "X-Token", "k", "X-Auth-Request-Redirect", "https://back.example",
+		"X-Scheme", "http")
+	for verdict, want := range map[string]string{"401": "401", "403": "403", "302": "500",
+		"404": "500", "503": "500"} {
 		c.expectWith("plain/", want, "Verdict", verdict)
 	}
 
@@ -254,7 +274,8 @@ func forwardAuth(c *cluster) {
 func clientCertificates(c *cluster) {
 	ca, foreign := certtest.New(c.t), certtest.New(c.t)
 	alice, revoked := ca.Issue(c.t, "alice"), ca.Issue(c.t, "eve")
-	c.data("ns/ca", map[string][]byte{"ca.crt": ca.PEM, "ca.crl": ca.Revoke(c.t, time.Now().AddDate(1, 0, 0), revoked)})
+	c.data("ns/ca", map[string][]byte{"ca.crt": ca.PEM,
+		"ca.crl": ca.Revoke(c.t, time.Now().AddDate(1, 0, 0), revoked)})
 	const secret = "auth-tls-secret=ns/ca"
 	c.site("required")
 	c.annotated("api", rules(rule("required", "Prefix /api app")), secret, "auth-tls-verify-depth=2",
@@ -270,8 +291,10 @@ func clientCertificates(c *cluster) {
 	c.serve()
 	const subject, verify = ">Ssl-Client-Subject-Dn", ">Ssl-Client-Verify"
 
-	c.expect("https://required/ failed", "https://x.a.com/ failed", "https://public.a.com/ app", "https://off/ app")
-	c.expectHeaders(c.expectWith("https://optional/", "app", subject[1:], "CN=alice", verify[1:], "SUCCESS"), subject, "", verify, "NONE")
+	c.expect("https://required/ failed", "https://x.a.com/ failed", "https://public.a.com/ app",
+		"https://off/ app")
+	c.expectHeaders(c.expectWith("https://optional/", "app", subject[1:], "CN=alice", verify[1:],
+		"SUCCESS"), subject, "", verify, "NONE")
 	c.expectWith("named/", "403", subject[1:], "CN=carol")
 	c.client = &tls.Config{ServerName: "public.a.com"}
 	c.expect("https://required/ 421", "https://x.a.com/ 421")
@@ -317,11 +340,14 @@ func rateLimits(c *cluster) {
 
 func cors(c *cluster) {
 	c.users("ns/users", "auth")
-	c.site("any", "enable-cors=true", "auth-type=basic", "auth-secret=users", "whitelist-source-range=192.0.2.1",
+	c.site("any", "enable-cors=true", "auth-type=basic", "auth-secret=users",
+		"whitelist-source-range=192.0.2.1",
 		"force-ssl-redirect=true")
-	c.site("listed", "enable-cors=true", "cors-allow-origin=https://a.example, b.example", "cors-allow-methods=GET, put",
+	c.site("listed", "enable-cors=true", "cors-allow-origin=https://a.example, b.example",
+		"cors-allow-methods=GET, put",
 		"cors-allow-headers=X-Key", "cors-expose-headers=X-Id", "cors-max-age=600")
-	c.site("anonymous", "enable-cors=true", "cors-allow-origin=https://a.example", "cors-allow-credentials=false")
+	c.site("anonymous", "enable-cors=true", "cors-allow-origin=https://a.example",
+		"cors-allow-credentials=false")
 	c.site("disabled", "cors-allow-origin=*")
 	c.serve()
 	const origin, credentials = "Access-Control-Allow-Origin", "Access-Control-Allow-Credentials"
@@ -337,11 +363,15 @@ func cors(c *cluster) {
 
 	c.expectHeaders(preflight("any", "DELETE", "authorization", "204"), origin, "*", credentials, "")
 	c.expectWith("https://any/", "403", "Authorization", ann)
-	c.expectHeaders(preflight("listed", "PUT", "x-key", "204"), origin, "https://a.example", credentials, "true",
-		"Access-Control-Max-Age", "600", "Access-Control-Allow-Headers", "x-key", "Access-Control-Allow-Methods", "GET, HEAD, POST, PUT")
-	c.expectHeaders(c.expectWith("listed/", "app", "Origin", "https://a.example"), "Access-Control-Expose-Headers", "x-id")
+	c.expectHeaders(preflight("listed", "PUT", "x-key", "204"), origin, "https://a.example",
+		credentials, "true",
+		"Access-Control-Max-Age", "600", "Access-Control-Allow-Headers", "x-key",
+		"Access-Control-Allow-Methods", "GET, HEAD, POST, PUT")
+	c.expectHeaders(c.expectWith("listed/", "app", "Origin", "https://a.example"),
+		"Access-Control-Expose-Headers", "x-id")
 	c.expectHeaders(c.expectWith("listed/", "app", "Origin", "https://b.example"), origin, "")
-	c.expectHeaders(c.expectWith("anonymous/", "app", "Origin", "https://a.example"), origin, "https://a.example", credentials, "")
+	c.expectHeaders(c.expectWith("anonymous/", "app", "Origin", "https://a.example"), origin,
+		"https://a.example", credentials, "")
 	preflight("disabled", "PUT", "x-key", "app")
 	c.expectWarnings("ns/listed Ignored b.example")
 }
@@ -350,15 +380,18 @@ func bodySize(c *cluster) {
 	for i, test := range []struct {
 		value string
 		limit int
-	}{{"", 1 << 20}, {"10", 10}, {"2K", 2 << 10}, {"2m", 2 << 20}, {"5t", 1 << 20}, {"0", -1}, {"999999999999g", -1}} {
+	}{{"", 1 << 20}, {"10", 10}, {"2K", 2 << 10}, {"2m", 2 << 20}, {"5t", 1 << 20}, {"0", -1},
+		{"999999999999g", -1}} {
 		host := fmt.Sprint("h", i)
 		c.site(host, "proxy-body-size="+test.value)
 		c.serve()
-		for size, want := range map[int]string{max(0, test.limit): "app", test.limit + 1: "413", 3 << 20: "413"} {
+		for size, want := range map[int]string{max(0, test.limit): "app", test.limit + 1: "413",
+			3 << 20: "413"} {
 			if test.limit < 0 {
 				want = "app"
 			}
-			if got, _ := c.send("POST", host+"/", strings.Repeat("x", size), "Expect", "100-continue"); got != want {
+			if got, _ := c.send("POST", host+"/", strings.Repeat("x", size), "Expect",
+				"100-continue"); got != want {
 				c.t.Errorf("%d bytes with the limit %q: got %s, want %s", size, test.value, got, want)
 			}
 		}
@@ -366,7 +399,10 @@ func bodySize(c *cluster) {
 }
 
 func timeouts(c *cluster) {
-	c.start("app", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }), nil)
+	c.start("app", http.HandlerFunc(func(_ http.ResponseWriter,
+		r *http.Request) {
+		<-r.Context().Done()
+	}), nil)
 	c.site("short", "proxy-read-timeout=1", "proxy-send-timeout=7", "proxy-connect-timeout=3600")
 	c.site("invalid", "proxy-read-timeout=1800s", "proxy-connect-timeout=9")
 	c.serve()
@@ -374,7 +410,8 @@ func timeouts(c *cluster) {
 	c.expect("short/ 504")
 	for name, want := range map[string]string{"short": "10m0s 1s 7s", "invalid": "9s 0s 0s"} { // 0s is the default
 		t := c.resources.Routes["ns/ingress:"+name+"/0"].GetTimeouts()
-		if got := fmt.Sprint(t.GetConnect().AsDuration(), t.GetResponseHeader().AsDuration(), t.GetIdle().AsDuration()); got != want {
+		if got := fmt.Sprint(t.GetConnect().AsDuration(), t.GetResponseHeader().AsDuration(),
+			t.GetIdle().AsDuration()); got != want {
 			c.t.Errorf("%s: got the timeouts %s, want %s", name, got, want)
 		}
 	}
@@ -407,9 +444,11 @@ func protocols(c *cluster) {
 	ca, foreign := certtest.New(c.t), certtest.New(c.t)
 	client := ca.Issue(c.t, "proxy")
 	c.start("app", echo("app"), &tls.Config{
-		Certificates: []tls.Certificate{ca.Issue(c.t, "app.internal").TLS}, ClientAuth: tls.RequestClientCert,
+		Certificates: []tls.Certificate{ca.Issue(c.t, "app.internal").TLS},
+		ClientAuth:   tls.RequestClientCert,
 	})
-	c.data("ns/trusted", map[string][]byte{"ca.crt": ca.PEM, "tls.crt": client.ChainPEM, "tls.key": client.KeyPEM})
+	c.data("ns/trusted", map[string][]byte{"ca.crt": ca.PEM, "tls.crt": client.ChainPEM,
+		"tls.key": client.KeyPEM})
 	c.data("ns/foreign", map[string][]byte{"ca.crt": foreign.PEM})
 	const https, verify = "backend-protocol=HTTPS", "proxy-ssl-verify=on"
 	c.site("https", "backend-protocol=https", verify)
@@ -458,24 +497,30 @@ func (c *cluster) browse(urls ...string) int {
 
 func affinity(c *cluster) {
 	c.pods("app", "canary")
-	c.annotated("two", rules(rule("two", "Prefix / app", "Prefix /api canary")), "affinity=cookie", "session-cookie-name=route")
-	c.annotated("regex", rules(rule("regex", "Prefix / app", "ImplementationSpecific /api(/|$)(.*) canary")), "affinity=cookie",
+	c.annotated("two", rules(rule("two", "Prefix / app", "Prefix /api canary")), "affinity=cookie",
+		"session-cookie-name=route")
+	c.annotated("regex", rules(rule("regex", "Prefix / app",
+		"ImplementationSpecific /api(/|$)(.*) canary")), "affinity=cookie",
 		"use-regex=true", "session-cookie-expires=60")
-	c.site("options", "affinity=cookie", "session-cookie-path=/app", "session-cookie-max-age=3600", "session-cookie-samesite=Strict",
+	c.site("options", "affinity=cookie", "session-cookie-path=/app", "session-cookie-max-age=3600",
+		"session-cookie-samesite=Strict",
 		"session-cookie-domain=example.com")
 	c.site("none", "session-cookie-name=route")
 	c.site("divided", "affinity=cookie")
-	c.annotated("canary", rules(rule("divided", "Prefix / canary")), "canary=true", "canary-weight=50", "canary-by-header=X-Canary")
+	c.annotated("canary", rules(rule("divided", "Prefix / canary")), "canary=true",
+		"canary-weight=50", "canary-by-header=X-Canary")
 	c.serve()
 
-	for urls, want := range map[string]int{"two/ two/api/cart": 2, "regex/ regex/api regex/api/x": 2, "none/": 3, "divided/": 1} {
+	for urls, want := range map[string]int{"two/ two/api/cart": 2,
+		"regex/ regex/api regex/api/x": 2, "none/": 3, "divided/": 1} {
 		if got := c.browse(strings.Fields(urls)...); got != want {
 			c.t.Errorf("%s: reached %d endpoints, want %d", urls, got, want)
 		}
 	}
 	_, response := c.get("options/app")
 	got := response.Cookies()[0]
-	if got.Value = ""; got.String() != "INGRESSCOOKIE=; Path=/app; Max-Age=3600; HttpOnly; SameSite=Strict" {
+	if got.Value = ""; got.String() != "INGRESSCOOKIE=; Path=/app; Max-Age=3600; HttpOnly; "+
+		"SameSite=Strict" {
 		c.t.Errorf("got the cookie %s", got)
 	}
 	if _, response := c.get("regex/"); response.Cookies()[0].MaxAge != 60 {
@@ -514,18 +559,23 @@ func canary(c *cluster) {
 	c.servers["empty"] = nil
 	c.users("ns/users", "auth")
 	add := func(host, service string, annotations ...string) { // the canary is older
-		c.annotated("canary-"+host, rules(rule(host, "Prefix / "+service)), append(annotations, "canary=true")...)
+		c.annotated("canary-"+host, rules(rule(host, "Prefix / "+service)),
+			append(annotations, "canary=true")...)
 		c.site(host)
 	}
 	add("order", "canary", "canary-by-header=X-Canary", "canary-by-cookie=beta", "canary-weight=100")
-	add("value", "canary", "canary-by-header=X-Canary", "canary-by-header-value=a*", "canary-by-header-pattern=b")
-	add("pattern", "canary", "canary-by-header=X-Canary", "canary-by-header-pattern=^eu-", "canary-by-cookie=beta")
+	add("value", "canary", "canary-by-header=X-Canary", "canary-by-header-value=a*",
+		"canary-by-header-pattern=b")
+	add("pattern", "canary", "canary-by-header=X-Canary", "canary-by-header-pattern=^eu-",
+		"canary-by-cookie=beta")
 	add("weight", "canary", "canary-weight=250", "canary-weight-total=1000")
 	add("empty", "empty", "canary-by-header=X-Canary", "canary-weight=99")
 	add("missing", "missing", "canary-weight=100")
-	c.annotated("main", rules(rule("inherit", "ImplementationSpecific /api/(.*) app")), "auth-type=basic", "auth-secret=users",
+	c.annotated("main", rules(rule("inherit", "ImplementationSpecific /api/(.*) app")),
+		"auth-type=basic", "auth-secret=users",
 		"rewrite-target=/$1")
-	c.annotated("inherit", rules(rule("inherit", "ImplementationSpecific /api/(.*) canary", "Prefix /own canary")),
+	c.annotated("inherit", rules(rule("inherit", "ImplementationSpecific /api/(.*) canary",
+		"Prefix /own canary")),
 		"canary=true", "canary-weight=100")
 	c.serve()
 
@@ -539,7 +589,8 @@ func canary(c *cluster) {
 	c.expectWith("pattern/", "canary", "X-Canary", "eu-west")
 	c.expectWith("pattern/", "canary", "X-Canary", "us", "Cookie", "beta=always")
 	c.expectWith("empty/", "app", "X-Canary", "always")
-	c.expect("pattern/ app", "empty/ app", "empty/ app", "missing/ app", "inherit/api/x 401", "inherit/own 401")
+	c.expect("pattern/ app", "empty/ app", "empty/ app", "missing/ app", "inherit/api/x 401",
+		"inherit/own 401")
 	c.expectHeaders(c.expectWith("inherit/api/x", "canary", "Authorization", ann), "Received", "inherit/x")
 
 	canaries := 0
@@ -551,7 +602,8 @@ func canary(c *cluster) {
 	if canaries < 50 || canaries > 150 { // over five standard deviations
 		c.t.Errorf("the canary got %d of 400 requests, want about 100", canaries)
 	}
-	c.expectWarnings("ns/canary-missing NotFound missing", "ns/canary-missing Conflict no requests", "ns/inherit Conflict /own")
+	c.expectWarnings("ns/canary-missing NotFound missing", "ns/canary-missing Conflict no requests",
+		"ns/inherit Conflict /own")
 }
 
 func passthrough(c *cluster) {
@@ -575,12 +627,16 @@ func passthrough(c *cluster) {
 
 func otherBackends(c *cluster) {
 	var copied atomic.Value
-	c.start("mirror", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { copied.Store(r.RequestURI) }), nil)
+	c.start("mirror", http.HandlerFunc(func(_ http.ResponseWriter,
+		r *http.Request) {
+		copied.Store(r.RequestURI)
+	}), nil)
 	c.services("ns/empty")
 	c.servers["empty"] = nil
 	c.objects.Services = append(c.objects.Services,
 		object[corev1.Service](c, "ns/external", "spec: {type: ExternalName, externalName: outside.test}"))
-	c.annotated("backup", rules(rule("backup", "Prefix / empty", "Prefix /app app")), "default-backend=canary")
+	c.annotated("backup", rules(rule("backup", "Prefix / empty", "Prefix /app app")),
+		"default-backend=canary")
 	c.site("mirrored", "mirror-target=http://mirror.test$request_uri")
 	c.annotated("external", rules(rule("external", "Prefix / external")))
 	c.serve()
@@ -611,7 +667,8 @@ func responseHeaders(c *cluster) {
 		{"location", "Refresh", "1; url=http://internal/x", "1; url=https://location/x"},
 		{"location", "Location", "http://internal/x", "https://location/x"},
 	} {
-		c.expectHeaders(c.expectWith(test[0]+"/?header="+url.QueryEscape(test[1]+":"+test[2]), "app"), test[1], test[3])
+		c.expectHeaders(c.expectWith(test[0]+"/?header="+url.QueryEscape(test[1]+":"+test[2]),
+			"app"), test[1], test[3])
 	}
 	c.expectWarnings()
 }
@@ -630,14 +687,16 @@ func TestRefusals(t *testing.T) {
 
 	var want []string
 	for i, test := range [][2]string{
-		{"server-snippet=x", "server-snippet: not supported"}, {"enable-modsecurity=true", "enable-modsecurity"},
+		{"server-snippet=x", "server-snippet: not supported"},
+		{"enable-modsecurity=true", "enable-modsecurity"},
 		{"custom-http-errors=404", "custom-http-errors"}, {"limit-connections=5", "limit-connections"},
 		{"backend-protocol=FCGI", "FCGI"}, {"auth-type=digest|auth-secret=users", "only basic"},
 		{"auth-type=basic", "missing the name"}, {basic + "auth-secret=missing", "does not exist"},
 		{basic + "auth-secret=other/users", "allow-cross-namespace-resources"},
 		{basic + "auth-secret=token", "service account"}, {basic + "auth-secret=garbage", "users_file"},
 		{basic + "auth-secret=users|auth-url=http://auth", "cannot be combined"},
-		{"auth-tls-secret=other/users", "allow-cross-namespace-resources"}, {"auth-tls-secret=ns/garbage", "ca_file"},
+		{"auth-tls-secret=other/users", "allow-cross-namespace-resources"},
+		{"auth-tls-secret=ns/garbage", "ca_file"},
 		{"backend-protocol=HTTPS|proxy-ssl-secret=other/users", "allow-cross-namespace-resources"},
 		{"auth-url=http://auth|auth-proxy-set-headers=other/headers", "allow-cross-namespace-resources"},
 		{"custom-headers=other/headers", "global-allowed-response-headers"},
@@ -646,9 +705,11 @@ func TestRefusals(t *testing.T) {
 		{"auth-url=http://127.0.0.1/", "loopback"}, {"auth-url=http://[::ffff:169.254.1.1]/", "link-local"},
 		{"auth-url=http://LOCALHOST./", "loopback"}, {"auth-url=http://10.0.0.1:7410/", "port 7410"},
 		{"auth-url=http://$http_x_auth/", "only supported variable"}, {"auth-url=auth", "url"},
-		{"auth-url=http://auth|auth-method=POST", "only GET"}, {"mirror-target=http://0.0.0.0$request_uri", "loopback"},
+		{"auth-url=http://auth|auth-method=POST", "only GET"},
+		{"mirror-target=http://0.0.0.0$request_uri", "loopback"},
 		{"rewrite-target=/$geoip_city", "$geoip_city"}, {"upstream-vhost=a\r\nX-Admin: 1", "Host"},
-		{"permanent-redirect=https://a\"}, port: 1}", "redirect"}, {"server-alias=~^www", "not a host name"},
+		{"permanent-redirect=https://a\"}, port: 1}", "redirect"},
+		{"server-alias=~^www", "not a host name"},
 		{"server-alias=10.1.2.3", "not a host name"}, {"rewrite-target=/index.php?$1", "fixed name"},
 		{"upstream-hash-by=$arg_id", "must be one of"},
 	} {
@@ -658,22 +719,27 @@ func TestRefusals(t *testing.T) {
 		defer c.expect(host + "/ 503")
 	}
 	for i, host := range []string{"*.a.com", ""} {
-		c.annotated(fmt.Sprint("variable", i), rules(rule(host, "Prefix / app")), "auth-url=https://$host/auth")
+		c.annotated(fmt.Sprint("variable", i), rules(rule(host, "Prefix / app")),
+			"auth-url=https://$host/auth")
 		want = append(want, fmt.Sprint("ns/variable", i, " UnsupportedAnnotations $host requires"))
 	}
-	c.annotated("lookahead", rules(rule("lookahead", "ImplementationSpecific /(?!a) app")), "use-regex=true")
+	c.annotated("lookahead", rules(rule("lookahead", "ImplementationSpecific /(?!a) app")),
+		"use-regex=true")
 	c.objects.Services = append(c.objects.Services,
 		object[corev1.Service](c, "ns/local", "spec: {type: ExternalName, externalName: localhost}"))
 	c.annotated("local", rules(rule("local", "Prefix / local")))
-	c.site("harmless", "enable-modsecurity=false", "limit-connections=0", "server-snippet=", "proxy-buffer-size=16k",
+	c.site("harmless", "enable-modsecurity=false", "limit-connections=0", "server-snippet=",
+		"proxy-buffer-size=16k",
 		"whitelist-source-ranges=192.0.2.1")
 	c.serve()
 
 	c.expect("x.a.com/ 503", "lookahead/b 503", "local/ 503", "harmless/ app")
-	c.expectWarnings(append(want, "ns/lookahead UnsupportedAnnotations lookaheads", "ns/local UnsupportedAnnotations loopback",
+	c.expectWarnings(append(want, "ns/lookahead UnsupportedAnnotations lookaheads",
+		"ns/local UnsupportedAnnotations loopback",
 		"ns/harmless Ignored did you mean whitelist-source-range")...)
 	for _, r := range c.reports {
-		if got := fmt.Sprint(r.Warnings(c.result)); strings.Contains(got, "password") || strings.Contains(got, "sha256") {
+		if got := fmt.Sprint(r.Warnings(c.result)); strings.Contains(got, "password") ||
+			strings.Contains(got, "sha256") {
 			t.Errorf("a warning may quote a secret: %s", got)
 		}
 	}

@@ -32,7 +32,9 @@ func (b *builder) chooseCertificates() {
 			continue
 		}
 		i := slices.IndexFunc(b.in.Spec.TLS, func(entry networkingv1.IngressTLS) bool {
-			return slices.ContainsFunc(entry.Hosts, func(listed string) bool { return strings.EqualFold(listed, host) })
+			return slices.ContainsFunc(entry.Hosts, func(listed string) bool {
+				return strings.EqualFold(listed, host)
+			})
 		})
 		if i < 0 {
 			i = slices.IndexFunc(b.in.Spec.TLS, func(entry networkingv1.IngressTLS) bool {
@@ -47,11 +49,15 @@ func (b *builder) chooseCertificates() {
 		leaf := b.leaf(name)
 		switch {
 		case b.lookup("Secret", b.in.Namespace, name) == nil:
-			b.warnf(ReasonNotFound, "the Secret %s does not exist, so %s has the default certificate", name, host)
+			b.warnf(ReasonNotFound, "the Secret %s does not exist, so %s has the default "+
+				"certificate", name, host)
 		case !covers(leaf, host):
-			b.warnf(ReasonInvalid, "the Secret %s has no certificate for %s, so the host has the default one", name, host)
+			b.warnf(ReasonInvalid, "the Secret %s has no certificate for %s, so the host has the "+
+				"default one", name, host)
 		default:
-			c := translate.IngressCertificate{Ingress: nameOf(b.in), Gateway: b.gateway, Secret: name, Hosts: []string{host}}
+			c := translate.IngressCertificate{
+				Ingress: nameOf(b.in), Gateway: b.gateway, Secret: name, Hosts: []string{host},
+			}
 			if b.annotations.WWWRedirect && covers(leaf, otherWWWName(host)) {
 				c.Hosts = append(c.Hosts, otherWWWName(host))
 			}
@@ -69,7 +75,8 @@ func (b *builder) leaf(name string) *x509.Certificate {
 	if !ok {
 		return nil
 	}
-	for block, rest := pem.Decode(secret.Data[corev1.TLSCertKey]); block != nil; block, rest = pem.Decode(rest) {
+	for block, rest := pem.Decode(secret.Data[corev1.TLSCertKey]); block != nil; block,
+		rest = pem.Decode(rest) {
 		if block.Type == "CERTIFICATE" {
 			leaf, _ := x509.ParseCertificate(block.Bytes) // nil if invalid
 			return leaf
@@ -125,9 +132,11 @@ func newFallbackCertificate() *corev1.Secret {
 	// These calls fail only for invalid arguments.
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "PyServe fallback certificate"}, DNSNames: []string{"ingress.invalid"},
+		Subject:   pkix.Name{CommonName: "PyServe fallback certificate"},
+		DNSNames:  []string{"ingress.invalid"},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(10, 0, 0),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	certificate, _ := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	private, _ := x509.MarshalPKCS8PrivateKey(key)
@@ -136,7 +145,8 @@ func newFallbackCertificate() *corev1.Secret {
 		// No Secret has this name.
 		ObjectMeta: metav1.ObjectMeta{Namespace: "_", Name: "fallback"},
 		Data: map[string][]byte{
-			corev1.TLSCertKey:       pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}),
+			corev1.TLSCertKey: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE",
+				Bytes: certificate}),
 			corev1.TLSPrivateKeyKey: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}),
 		},
 	}
@@ -154,11 +164,15 @@ func (b *builder) listCertificates() {
 			hosts = slices.Sorted(slices.Values(b.hosts))
 		}
 
-		c := translate.IngressCertificate{Ingress: nameOf(b.in), Gateway: b.gateway, Secret: entry.SecretName}
+		c := translate.IngressCertificate{
+			Ingress: nameOf(b.in), Gateway: b.gateway, Secret: entry.SecretName,
+		}
 		if len(hosts) == 0 || slices.Contains(hosts, "") {
 			b.certificates = append(b.certificates, c)
 		}
-		if c.Hosts = slices.DeleteFunc(slices.Clone(hosts), func(host string) bool { return host == "" }); len(c.Hosts) > 0 {
+		if c.Hosts = slices.DeleteFunc(slices.Clone(hosts), func(host string) bool {
+			return host == ""
+		}); len(c.Hosts) > 0 {
 			b.certificates = append(b.certificates, c)
 		}
 	}
@@ -175,7 +189,8 @@ func (p *pass) claimCertificates() {
 		for _, c := range r.converted.certificates {
 			secret, _ := p.lookup("Secret", r.Ingress.Namespace, c.Secret).(*corev1.Secret)
 			if c.Hosts == nil && hasDefaultCertificate(p.gateways[r.Gateway]) {
-				r.warnf(ReasonConflict, "the Secret %s is not used for unnamed hosts: the Gateway has a default certificate",
+				r.warnf(ReasonConflict, "the Secret %s is not used for unnamed hosts: the Gateway "+
+					"has a default certificate",
 					c.Secret)
 			} else if r.claimHosts(&c, secret, owners) {
 				p.objects.IngressCertificates = append(p.objects.IngressCertificates, c)
@@ -198,9 +213,12 @@ func (r *Report) claim(key serverKey, secret *corev1.Secret, owners map[serverKe
 	return owners[key]
 }
 
-// claimHosts removes the hosts from c for which an older Ingress in another namespace has a valid certificate, because
-// nodes would select the one that expires last. It reports whether any host remains.
-func (r *Report) claimHosts(c *translate.IngressCertificate, secret *corev1.Secret, owners map[serverKey]owner) bool {
+// claimHosts removes the hosts from c for which an older Ingress in another namespace has a valid
+// certificate, because nodes would select the one that expires last. It reports whether any host
+// remains.
+func (r *Report) claimHosts(
+	c *translate.IngressCertificate, secret *corev1.Secret, owners map[serverKey]owner,
+) bool {
 	if secret == nil { // package translate reports it
 		return true
 	}
@@ -218,7 +236,8 @@ func (r *Report) claimHosts(c *translate.IngressCertificate, secret *corev1.Secr
 		}
 		foreign := first.ingress.Namespace != r.Ingress.Namespace
 		if foreign && !bytes.Equal(first.secret.Data[corev1.TLSCertKey], secret.Data[corev1.TLSCertKey]) {
-			r.warnf(ReasonConflict, "the Secret %s is not used for %s: the older Ingress %s has a different certificate",
+			r.warnf(ReasonConflict, "the Secret %s is not used for %s: the older Ingress %s has a "+
+				"different certificate",
 				c.Secret, cmp.Or(host, "hosts without a certificate"), first.ingress)
 		}
 		return foreign
@@ -243,7 +262,8 @@ func isKeyPair(secret *corev1.Secret) bool {
 // hasDefaultCertificate reports whether a Gateway has its own certificate for all hosts. g may be nil.
 func hasDefaultCertificate(g *gatewayv1.Gateway) bool {
 	return g != nil && slices.ContainsFunc(g.Spec.Listeners, func(l gatewayv1.Listener) bool {
-		return l.Hostname == nil && l.TLS != nil && l.TLS.Options[translate.IngressCertificatesOption] == "true" &&
+		return l.Hostname == nil && l.TLS != nil &&
+			l.TLS.Options[translate.IngressCertificatesOption] == "true" &&
 			len(l.TLS.CertificateRefs) > 0
 	})
 }

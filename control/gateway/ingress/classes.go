@@ -19,8 +19,8 @@ import (
 // classAnnotation preceded spec.ingressClassName.
 const classAnnotation = "kubernetes.io/ingress.class"
 
-// Config has the keys under "ingress" in the chart's values.yaml, which documents them. The zero value serves
-// only PyServe's classes, without annotations.
+// Config has the keys under "ingress" in the chart's values.yaml, which documents them. The zero
+// value serves only PyServe's classes, without annotations.
 type Config struct {
 	Compatibility            string   `json:"compatibility,omitempty"`
 	Classes                  []string `json:"classes,omitempty"`
@@ -59,7 +59,8 @@ func (c *Config) Validate() error {
 		names["nginxConfig"] = c.NginxConfig
 	}
 	for key, value := range names {
-		if parts := strings.Split(value, "/"); value != "" && (len(parts) != 2 || slices.Contains(parts, "")) {
+		if parts := strings.Split(value, "/"); value != "" &&
+			(len(parts) != 2 || slices.Contains(parts, "")) {
 			return fmt.Errorf("%s must be NAMESPACE/NAME, not %q", key, value)
 		}
 	}
@@ -82,7 +83,9 @@ func ClassOf(in *networkingv1.Ingress) string {
 }
 
 // ownClasses returns the Gateways of PyServe's classes, and the cluster's default class.
-func ownClasses(classes []*networkingv1.IngressClass) (gateways map[string]types.NamespacedName, defaultClass string) {
+func ownClasses(
+	classes []*networkingv1.IngressClass,
+) (gateways map[string]types.NamespacedName, defaultClass string) {
 	gateways = make(map[string]types.NamespacedName)
 	var defaults []*networkingv1.IngressClass
 	for _, class := range classes {
@@ -95,14 +98,17 @@ func ownClasses(classes []*networkingv1.IngressClass) (gateways map[string]types
 	}
 	if len(defaults) > 0 { // the API server also selects the newest
 		defaultClass = slices.MinFunc(defaults, func(a, b *networkingv1.IngressClass) int {
-			return cmp.Or(b.CreationTimestamp.Compare(a.CreationTimestamp.Time), cmp.Compare(a.Name, b.Name))
+			return cmp.Or(b.CreationTimestamp.Compare(a.CreationTimestamp.Time),
+				cmp.Compare(a.Name, b.Name))
 		}).Name
 	}
 	return gateways, defaultClass
 }
 
 // selectIngresses returns an empty report for each Ingress that is to be served, oldest first.
-func (c *Config) selectIngresses(classes []*networkingv1.IngressClass, ingresses []*networkingv1.Ingress) []Report {
+func (c *Config) selectIngresses(
+	classes []*networkingv1.IngressClass, ingresses []*networkingv1.Ingress,
+) []Report {
 	gateways, defaultClass := ownClasses(classes)
 	reports := make([]Report, 0, len(ingresses))
 	for _, in := range ingresses {
@@ -133,7 +139,8 @@ func (c *Config) selectIngresses(classes []*networkingv1.IngressClass, ingresses
 }
 
 func gatewayOf(p *networkingv1.IngressClassParametersReference) types.NamespacedName {
-	if p == nil || ptr.Deref(p.APIGroup, "") != gatewayv1.GroupName || p.Kind != "Gateway" || p.Namespace == nil {
+	if p == nil || ptr.Deref(p.APIGroup, "") != gatewayv1.GroupName || p.Kind != "Gateway" ||
+		p.Namespace == nil {
 		return types.NamespacedName{}
 	}
 	return types.NamespacedName{Namespace: *p.Namespace, Name: p.Name}

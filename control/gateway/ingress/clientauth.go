@@ -99,7 +99,9 @@ func (p *pass) clientAuth(gateway types.NamespacedName) (entries []translate.Ing
 
 // joinFirstWildcard adds the exact hosts with the same rule to the first entry of wildcards.
 func joinFirstWildcard(entries []translate.IngressClientAuth) []translate.IngressClientAuth {
-	first := slices.IndexFunc(entries, func(e translate.IngressClientAuth) bool { return e.Hosts[0][0] == '*' })
+	first := slices.IndexFunc(entries, func(e translate.IngressClientAuth) bool {
+		return e.Hosts[0][0] == '*'
+	})
 	for i := range max(0, first) {
 		if entries[i].Key == entries[first].Key {
 			entries[first].Hosts = append(entries[first].Hosts, entries[i].Hosts...)

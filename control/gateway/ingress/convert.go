@@ -196,7 +196,8 @@ func (b *builder) addDefaults() {
 	}
 	newDefault := func(host string) *location {
 		l := &location{
-			owner: b.conversion, name: "0", path: "/", pathType: networkingv1.PathTypePrefix, isDefault: true,
+			owner: b.conversion, name: "0", path: "/", pathType: networkingv1.PathTypePrefix,
+			isDefault: true,
 		}
 		if b.compatible() {
 			l.name = "default"
@@ -206,7 +207,9 @@ func (b *builder) addDefaults() {
 	}
 
 	for _, host := range b.hosts {
-		hasRoot := slices.ContainsFunc(b.paths[host], func(l *location) bool { return l.path == "/" && !l.isExact() })
+		hasRoot := slices.ContainsFunc(b.paths[host], func(l *location) bool {
+			return l.path == "/" && !l.isExact()
+		})
 		if host != "" && (b.compatible() && !hasRoot || !b.compatible() && backend != nil) {
 			b.defaults[host] = newDefault(host)
 		}
@@ -229,7 +232,9 @@ func (b *builder) setBackend(l *location, host string, backend *networkingv1.Ing
 		return
 	}
 
-	target := nginx.Location{Host: host, Path: l.path, Service: l.service, Status: http.StatusServiceUnavailable}
+	target := nginx.Location{
+		Host: host, Path: l.path, Service: l.service, Status: http.StatusServiceUnavailable,
+	}
 	target.CatchAll = l.isDefault && host == ""
 	if b.annotations.IsRegex(l.path) {
 		regex, err := pathRegex(l.path)
@@ -310,7 +315,8 @@ func (b *builder) resolveDefault() translate.Options {
 	namespace, name, _ := strings.Cut(b.config.DefaultBackendService, "/")
 	service, ok := b.lookup("Service", namespace, name).(*corev1.Service)
 	if !ok || len(service.Spec.Ports) == 0 {
-		b.warnf(ReasonNotFound, "the Service %s of ingress.defaultBackendService does not exist, or has no port",
+		b.warnf(ReasonNotFound, "the Service %s of ingress.defaultBackendService does not exist, "+
+			"or has no port",
 			b.config.DefaultBackendService)
 		return nil
 	}
@@ -325,12 +331,15 @@ func (b *builder) plainAction(path string, backend *networkingv1.IngressBackend)
 		return respond(http.StatusInternalServerError)
 	}
 	return translate.IngressAction{
-		Service: &gatewayv1.BackendObjectReference{Name: gatewayv1.ObjectName(backend.Service.Name), Port: &port},
+		Service: &gatewayv1.BackendObjectReference{Name: gatewayv1.ObjectName(backend.Service.Name),
+			Port: &port},
 	}
 }
 
 func respond(status int) translate.IngressAction {
-	return translate.IngressAction{Options: translate.Options{"respond": translate.Options{"status": status}}}
+	return translate.IngressAction{
+		Options: translate.Options{"respond": translate.Options{"status": status}},
+	}
 }
 
 // port returns the number of a backend's Service port.

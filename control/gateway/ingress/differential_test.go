@@ -1,6 +1,7 @@
 package ingress_test
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -27,7 +28,9 @@ func generatePaths(r *rand.Rand) (paths []generatedPath) {
 	pick := func(items ...string) string { return items[r.IntN(len(items))] }
 	withRegexes := r.IntN(2) == 0
 	for i := range 1 + r.IntN(6) {
-		p := generatedPath{kind: pick("Prefix", "Prefix", "Exact", "ImplementationSpecific"), service: fmt.Sprint("s", i)}
+		p := generatedPath{
+			kind: pick("Prefix", "Prefix", "Exact", "ImplementationSpecific"), service: fmt.Sprint("s", i),
+		}
 		for range r.IntN(3) {
 			p.path += "/" + pick("a", "a", "ab", "b", "A", "a.b")
 		}
@@ -43,15 +46,17 @@ func generatePaths(r *rand.Rand) (paths []generatedPath) {
 	return paths
 }
 
-// nginxLocations returns the locations that ingress-nginx 1.15 writes for the paths of a host, oldest first.
-// It returns nil if nginx would reject them as duplicates.
+// nginxLocations returns the locations that ingress-nginx 1.15 writes for the paths of a host,
+// oldest first. It returns nil if nginx would reject them as duplicates.
 func nginxLocations(paths []generatedPath) (locations map[string]string, order []string) {
 	all := []generatedPath{{kind: "Prefix", path: "/", service: "404", useRegex: paths[0].useRegex}}
 	for _, p := range paths {
 		if p.kind == "ImplementationSpecific" {
 			p.kind = "Prefix"
 		}
-		i := slices.IndexFunc(all, func(other generatedPath) bool { return other.path == p.path && other.kind == p.kind })
+		i := slices.IndexFunc(all, func(other generatedPath) bool {
+			return other.path == p.path && other.kind == p.kind
+		})
 		if i < 0 {
 			all = append(all, p)
 		} else if all[i].service == "404" {
@@ -76,7 +81,9 @@ func nginxLocations(paths []generatedPath) (locations map[string]string, order [
 		}
 	}
 	for _, p := range all {
-		hasExact := slices.ContainsFunc(all, func(other generatedPath) bool { return other.path == p.path && other.kind == "Exact" })
+		hasExact := slices.ContainsFunc(all, func(other generatedPath) bool {
+			return other.path == p.path && other.kind == "Exact"
+		})
 		switch {
 		case p.kind == "Exact":
 			add("=", p.path, p.service)
@@ -109,7 +116,8 @@ func startNginx(t *testing.T, servers string) *http.Client {
 		client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
 		upstream echo { server unix:DIR/echo; }
 		server { listen unix:DIR/echo; return 200 $http_service; }` + servers + "}"
-	if err := os.WriteFile(filepath.Join(dir, "nginx.conf"), []byte(strings.ReplaceAll(config, "DIR", dir)), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "nginx.conf"),
+		[]byte(strings.ReplaceAll(config, "DIR", dir)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(program, "-p", dir, "-c", "nginx.conf", "-e", "stderr")
@@ -122,12 +130,18 @@ func startNginx(t *testing.T, servers string) *http.Client {
 		cmd.Wait()
 	})
 
-	transport := &http.Transport{Dial: func(_, _ string) (net.Conn, error) { return net.Dial("unix", dir+"/front") }}
+	transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
+		return net.Dial("unix", dir+"/front")
+	}}
 	t.Cleanup(transport.CloseIdleConnections)
-	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	client := &http.Client{
+		Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error {
+			return http.ErrUseLastResponse
+		},
+	}
 	testenv.Eventually(t, "nginx listens", func() bool {
-		_, err := os.Stat(dir + "/front")
-		return err == nil
+		conn, err := net.Dial("unix", dir+"/front")
+		return err == nil && conn.Close() == nil
 	})
 	return client
 }
@@ -149,11 +163,13 @@ func TestPathSelectionAgreesWithNginx(t *testing.T) {
 		host := fmt.Sprint("h", len(generated))
 		generated = append(generated, paths)
 		for i, p := range paths {
-			c.annotated(fmt.Sprint(host, "-", i), rules(rule(host, p.kind+" "+p.path+" "+p.service)), fmt.Sprint("use-regex=", p.useRegex))
+			c.annotated(fmt.Sprint(host, "-", i),
+				rules(rule(host, p.kind+" "+p.path+" "+p.service)), fmt.Sprint("use-regex=", p.useRegex))
 		}
 		fmt.Fprintf(&servers, "server { listen unix:DIR/front; server_name %s;\n", host)
 		for _, key := range order {
-			fmt.Fprintf(&servers, "location %s { proxy_set_header Service %s; proxy_pass http://echo; }\n", key, locations[key])
+			fmt.Fprintf(&servers, "location %s { proxy_set_header Service %s; proxy_pass "+
+				"http://echo; }\n", key, locations[key])
 		}
 		servers.WriteString("}\n")
 	}
@@ -181,8 +197,10 @@ func TestPathSelectionAgreesWithNginx(t *testing.T) {
 			}
 
 			outcomes[want]++
-			if got, own := c.get(url); got != want || own.Header.Get("Location") != response.Header.Get("Location") {
-				t.Errorf("%s with %v: got %s %s, nginx has %s %s", url, paths, got, own.Header.Get("Location"),
+			if got, own := c.get(url); got != want ||
+				own.Header.Get("Location") != response.Header.Get("Location") {
+				t.Errorf("%s with %v: got %s %s, nginx has %s %s", url, paths, got,
+					own.Header.Get("Location"),
 					want, response.Header.Get("Location"))
 			}
 		}

@@ -17,7 +17,8 @@ func FuzzAnnotations(f *testing.F) {
 	}
 	// The seeds give every annotation each of these values.
 	for _, value := range []string{
-		"true", "0", "99999999999", "/", "a b", "\"}\n- {path: /, hosts: [good], priority: 9, port: 1}", "{env: HOME}", "${x} $1 {1} $",
+		"true", "0", "99999999999", "/", "a b",
+		"\"}\n- {path: /, hosts: [good], priority: 9, port: 1}", "{env: HOME}", "${x} $1 {1} $",
 		"https://a/\r\nX: 1", "*.good", "\x00\xff", "(", "//a/../%zz", strings.Repeat("a", 5000),
 	} {
 		f.Add(uint8(255), value, "/a(.*)")
@@ -39,9 +40,11 @@ func FuzzAnnotations(f *testing.F) {
 					login = []string{"auth-type=basic", "auth-secret=users"}
 				}
 				c.site(name)
-				c.annotated(name+"-fuzzed", rules(rule(name, "ImplementationSpecific / canary")), append(login,
-					"enable-cors=true", "affinity=cookie", "rewrite-target=/$1", "limit-rps=1",
-					"canary="+map[bool]string{true: "true"}[strings.HasPrefix(name, "canary")], name+"="+value)...)
+				c.annotated(name+"-fuzzed", rules(rule(name, "ImplementationSpecific / canary")),
+					append(login,
+						"enable-cors=true", "affinity=cookie", "rewrite-target=/$1", "limit-rps=1",
+						"canary="+map[bool]string{true: "true"}[strings.HasPrefix(name, "canary")],
+						name+"="+value)...)
 				c.ingresses[len(c.ingresses)-1].Spec.Rules[0].HTTP.Paths[0].Path = path
 			}
 			c.serve()

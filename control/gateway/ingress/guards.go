@@ -26,7 +26,8 @@ func (s *server) findBlocked(all []*location) {
 	for _, l := range all {
 		if s.isRegex && l.owner.compatible() && !l.owner.refused {
 			if _, err := pathRegex(l.path); err != nil {
-				s.blocked[l.owner] = fmt.Sprintf("another Ingress turns the path %q into a regex: %v", l.path, err)
+				s.blocked[l.owner] = fmt.Sprintf("another Ingress turns the path %q into a "+
+					"regex: %v", l.path, err)
 			}
 		}
 	}
@@ -40,16 +41,20 @@ func (s *server) findBlocked(all []*location) {
 				continue
 			}
 			if other.in.Namespace == c.in.Namespace {
-				s.blocked[other] = fmt.Sprintf("the refused Ingress %s may restrict access to the whole host", c.in.Name)
+				s.blocked[other] = fmt.Sprintf("the refused Ingress %s may restrict access to the "+
+					"whole host", c.in.Name)
 			} else if other.compatible() {
-				s.warnf(other, ReasonDiffers, "ingress-nginx may restrict all of %s because of the Ingress %s, "+
-					"which is refused and has no effect on other namespaces", s.displayName(), nameOf(c.in))
+				s.warnf(other, ReasonDiffers,
+					"ingress-nginx may restrict all of %s because of the Ingress %s, "+
+						"which is refused and has no effect on other namespaces", s.displayName(), nameOf(c.in))
 			}
 		}
 	}
 
 	for c, reason := range s.blocked {
-		if slices.ContainsFunc(all, func(l *location) bool { return l.owner == c && !l.isDefault && s.refuses(l) }) {
+		if slices.ContainsFunc(all, func(l *location) bool {
+			return l.owner == c && !l.isDefault && s.refuses(l)
+		}) {
 			s.warnf(c, ReasonUnsupportedAnnotations, "responds with 503 on %s: %s", s.displayName(), reason)
 		}
 	}
@@ -61,8 +66,10 @@ func (s *server) findGuards() {
 			s.guards = append(s.guards, guard{l, l.coverage(s.wasRegex), i})
 		}
 	}
+
+	// These apply only to the rules of less specific hosts, and to default backends.
 	for _, c := range s.members {
-		if c.refused && c.annotations.RestrictsHost && !c.compatible() { // for the rules of less specific hosts
+		if c.refused && c.annotations.RestrictsHost && !c.compatible() {
 			s.guards = append(s.guards, guard{&location{owner: c, path: "/"}, "^/", len(s.order)})
 		}
 	}
@@ -85,7 +92,8 @@ func (s *server) coversItself(l *location) bool {
 func (s *server) guardActions(l *location) (actions []translate.IngressAction) {
 	if len(s.guards) > 0 {
 		position := slices.Index(s.order, l)
-		// Without compatibility, these forms also match requests that ingress-nginx sends to a later location.
+		// Without compatibility, these forms also match requests that ingress-nginx sends to a
+		// later location.
 		if !l.owner.compatible() && (position < 0 || l.isDefault || strings.HasSuffix(l.path, "/*")) {
 			position = len(s.order) + 1
 		}
@@ -97,7 +105,8 @@ func (s *server) guardActions(l *location) (actions []translate.IngressAction) {
 	return actions
 }
 
-// guardsBefore returns the actions for the guards before a position that concern l. host, if set, narrows them.
+// guardsBefore returns the actions for the guards before a position that concern l. host, if set,
+// narrows them.
 func (s *server) guardsBefore(position int, l *location, host string) (actions []translate.IngressAction) {
 	var regexes []string
 	for _, g := range s.guards {
@@ -111,7 +120,9 @@ func (s *server) guardsBefore(position int, l *location, host string) (actions [
 	for _, regex := range nginx.JoinRegexes(regexes) {
 		conditions := translate.Options{"path_regex": regex}
 		if host != "" {
-			conditions["headers"] = translate.Options{"host": translate.Options{"regex": translate.HostRegex(host)}}
+			conditions["headers"] = translate.Options{
+				"host": translate.Options{"regex": translate.HostRegex(host)},
+			}
 		}
 		actions = append(actions, translate.IngressAction{
 			Conditions: conditions, Options: translate.Unavailable(http.StatusServiceUnavailable),

@@ -123,7 +123,9 @@ func (c *cluster) route(name, text string) {
 // users adds a Secret with the user ann, whose password is "secret".
 func (c *cluster) users(name, key string) {
 	s := object[corev1.Secret](c, name, "{}")
-	s.Data = map[string][]byte{key: []byte("ann:$2b$04$Rux53Sy1ocFfQ4ICMvCIgu1hEi.afp.07XUyq9Boxo5p9Mdo5p0Ti")}
+	s.Data = map[string][]byte{
+		key: []byte("ann:$2b$04$Rux53Sy1ocFfQ4ICMvCIgu1hEi.afp.07XUyq9Boxo5p9Mdo5p0Ti"),
+	}
 	c.objects.Secrets = append(c.objects.Secrets, s)
 }
 

@@ -32,7 +32,9 @@ type hostState struct {
 
 // addHost adds the rules of a host with compatibility.
 func (s *server) addHost() {
-	served := slices.DeleteFunc(slices.Clone(s.members), func(c *conversion) bool { return c.refused || s.blocked[c] != "" })
+	served := slices.DeleteFunc(slices.Clone(s.members), func(c *conversion) bool {
+		return c.refused || s.blocked[c] != ""
+	})
 	s.readMembers(served)
 	s.readLocations()
 	s.chooseCertificate()
@@ -74,7 +76,8 @@ func (s *server) readMembers(served []*conversion) {
 		if auth := c.annotations.ClientAuth; auth != nil && s.clientAuth == nil && hasPaths {
 			s.clientAuth = auth
 		} else if auth != nil && s.clientAuth != nil && auth.Key != s.clientAuth.Key {
-			s.warnf(c, ReasonConflict, "auth-tls-secret is not used for %s: an older Ingress also has it", s.displayName())
+			s.warnf(c, ReasonConflict, "auth-tls-secret is not used for %s: an older Ingress "+
+				"also has it", s.displayName())
 		}
 		if c.annotations.WWWRedirect && hasPaths && s.www == nil {
 			s.www = c
@@ -163,7 +166,8 @@ func (s *server) canaryOf(l *location) *location {
 		for _, other := range s.canaryLocations(c) {
 			sameService := c.in.Namespace == l.owner.in.Namespace && other.service == l.service &&
 				other.route.Backend()["port"] == l.route.Backend()["port"]
-			if other.path == l.path && other.isExact() == l.isExact() && other.route.Backend() != nil && !sameService {
+			if other.path == l.path && other.isExact() == l.isExact() &&
+				other.route.Backend() != nil && !sameService {
 				return other
 			}
 		}
@@ -182,10 +186,14 @@ func (s *server) canaryLocations(c *conversion) []*location {
 func (s *server) checkCanaries() {
 	for _, c := range s.canaries {
 		for _, canary := range s.canaryLocations(c) {
-			isMain := func(l *location) bool { return l.path == canary.path && !s.refuses(l) && s.canaryOf(l) == canary }
+			isMain := func(l *location) bool {
+				return l.path == canary.path && !s.refuses(l) && s.canaryOf(l) == canary
+			}
 			if !slices.ContainsFunc(s.order, isMain) {
-				s.warnf(c, ReasonConflict, "the canary gets no requests for the path %s of %s: it needs a served "+
-					"Ingress with that path, another Service and no older canary", canary.path, s.displayName())
+				s.warnf(c, ReasonConflict,
+					"the canary gets no requests for the path %s of %s: it needs a served "+
+						"Ingress with that path, another Service and no older canary", canary.path,
+					s.displayName())
 			}
 		}
 	}
@@ -205,8 +213,10 @@ func (s *server) extensions(l *location) (actions []translate.IngressAction) {
 		switch {
 		case s.regexIn[namespace]:
 		case other.isLoose() && other.service == l.service && !l.route.Restricts():
-			s.warnf(other.owner, ReasonDiffers, "the restrictions of %s also apply to longer names, such as "+
-				"%[1]s.php, because these reach the same Service; to exempt them, use the pathType Prefix", other.path)
+			s.warnf(other.owner, ReasonDiffers,
+				"the restrictions of %s also apply to longer names, such as "+
+					"%[1]s.php, because these reach the same Service; to exempt them, use the "+
+					"pathType Prefix", other.path)
 		case !hasEncodable(other.path):
 			continue
 		case !other.isExact():
@@ -238,9 +248,11 @@ func (s *server) addSpecial(key routeKey, name string, m match, action translate
 
 func (s *server) addAppRoot(taken map[match]bool) {
 	for _, l := range s.order {
-		if root := l.owner.annotations.AppRoot; root != "" && !s.refuses(l) && !(l.isDefault && s.source == "") {
+		if root := l.owner.annotations.AppRoot; root != "" && !s.refuses(l) &&
+			!(l.isDefault && s.source == "") {
 			taken[match{exact, "/"}] = true
-			s.addSpecial(routeKey{owner: l.owner}, "app-root", match{exact, "/"}, redirect(root, http.StatusFound))
+			s.addSpecial(routeKey{owner: l.owner}, "app-root", match{exact, "/"},
+				redirect(root, http.StatusFound))
 			return
 		}
 	}
@@ -254,22 +266,29 @@ func (s *server) addSlashRedirects(taken map[match]bool) {
 		}
 		bare := strings.TrimSuffix(l.path, "/")
 		m := (&location{owner: l.owner, path: bare, pathType: networkingv1.PathTypeExact}).plainMatch()
-		if !taken[m] && !slices.ContainsFunc(s.order, func(other *location) bool { return other.path == bare }) {
+		if !taken[m] && !slices.ContainsFunc(s.order, func(other *location) bool {
+			return other.path == bare
+		}) {
 			taken[m] = true
-			s.addSpecial(routeKey{owner: l.owner}, l.name+"/slash", m, redirect("{path}/", http.StatusMovedPermanently))
+			s.addSpecial(routeKey{owner: l.owner}, l.name+"/slash", m,
+				redirect("{path}/", http.StatusMovedPermanently))
 		}
 	}
 }
 
 func (s *server) addPassthrough(served []*conversion) {
-	i := slices.IndexFunc(served, func(c *conversion) bool { return c.annotations.Passthrough && c.annotations.Canary == nil })
+	i := slices.IndexFunc(served, func(c *conversion) bool {
+		return c.annotations.Passthrough && c.annotations.Canary == nil
+	})
 	if i < 0 || s.host != s.source {
 		return
 	}
 	root := slices.IndexFunc(s.order, func(l *location) bool { return l.path == "/" && l.service != "" })
-	if root < 0 || s.host == "" || s.host[0] == '*' || s.refuses(s.order[root]) || s.order[root].route.Backend() == nil {
-		s.warnf(served[i], ReasonIgnored, "ssl-passthrough: ignored for %s, as by ingress-nginx: it needs a host "+
-			"without a wildcard, and a backend for the path /", s.displayName())
+	if root < 0 || s.host == "" || s.host[0] == '*' || s.refuses(s.order[root]) ||
+		s.order[root].route.Backend() == nil {
+		s.warnf(served[i], ReasonIgnored,
+			"ssl-passthrough: ignored for %s, as by ingress-nginx: it needs a host "+
+				"without a wildcard, and a backend for the path /", s.displayName())
 		return
 	}
 	l := s.order[root]
@@ -280,7 +299,8 @@ func (s *server) addPassthrough(served []*conversion) {
 func (s *server) addGatewayRules() {
 	base := s.members[slices.IndexFunc(s.members, func(c *conversion) bool { return c.in.UID == baseUID })]
 	// The probes of some load balancers rely on it.
-	s.addSpecial(routeKey{owner: base, yields: true}, "healthz", match{exact, "/healthz"}, respond(http.StatusOK))
+	s.addSpecial(routeKey{owner: base, yields: true}, "healthz", match{exact, "/healthz"},
+		respond(http.StatusOK))
 
 	for _, conditions := range base.settings.Blocks {
 		action := respond(http.StatusForbidden)
@@ -314,6 +334,7 @@ func (s *server) addWWWRedirect() {
 	s.wwwRoute.Yields = true
 	s.wwwRoute.Rules = []translate.IngressRule{{
 		Name: "www", Match: prefix, Path: "/",
-		Actions: []translate.IngressAction{redirect(scheme+"://"+s.host+"{path}", s.www.settings.RedirectStatus)},
+		Actions: []translate.IngressAction{redirect(scheme+"://"+s.host+"{path}",
+			s.www.settings.RedirectStatus)},
 	}}
 }

@@ -25,15 +25,21 @@ func withTLS(host, secret string) string {
 
 func TestRequestsStayWithTheirHost(t *testing.T) {
 	c := newNginxCluster(t)
-	c.services("bank/bank", "bank/own", "blog/blog", "blog/wildcard", "blog/hostless", "blog/route", "edge/default")
+	c.services("bank/bank", "bank/own", "blog/blog", "blog/wildcard", "blog/hostless", "blog/route",
+		"edge/default")
 	c.ingress("bank/api", rules(rule("api.a.com", "Prefix /v1 bank"), "{host: bare.a.com}"))
-	c.ingress("bank/shop", "defaultBackend: "+backend("own")+", "+rules(rule("shop.a.com", "Prefix /v1 bank")))
+	c.ingress("bank/shop", "defaultBackend: "+backend("own")+", "+rules(rule("shop.a.com",
+		"Prefix /v1 bank")))
 	c.ingress("blog/blog", "defaultBackend: "+backend("blog")+", "+
-		rules(rule("*.a.com", "Prefix /w wildcard"), rule("", "Prefix /h hostless"), rule("api.a.com", "Prefix /blog blog")))
-	c.route("blog/route", "spec: {hostnames: [bare.a.com], rules: [{backendRefs: [{name: route, port: 80}]}]}")
+		rules(rule("*.a.com", "Prefix /w wildcard"), rule("", "Prefix /h hostless"),
+			rule("api.a.com", "Prefix /blog blog")))
+	c.route("blog/route", "spec: {hostnames: [bare.a.com], rules: [{backendRefs: [{name: route, "+
+		"port: 80}]}]}")
 	c.serve()
-	c.expect("api.a.com/v1 bank", "api.a.com/blog blog", "api.a.com/v2 404", "api.a.com/w 404", "api.a.com/h 404",
-		"shop.a.com/h own", "x.a.com/w wildcard", "x.a.com/h blog", "y.x.a.com/w 404", "y.x.a.com/h hostless",
+	c.expect("api.a.com/v1 bank", "api.a.com/blog blog", "api.a.com/v2 404", "api.a.com/w 404",
+		"api.a.com/h 404",
+		"shop.a.com/h own", "x.a.com/w wildcard", "x.a.com/h blog", "y.x.a.com/w 404",
+		"y.x.a.com/h hostless",
 		"b.com/ 404", "b.com/healthz ", "api.a.com/healthz 404", "bare.a.com/ route")
 	c.expectWarnings()
 
@@ -76,18 +82,22 @@ func TestHTTPSRedirectAndHSTS(t *testing.T) {
 	c.secret("ns/tls", ca.Issue(t, "a.com", "*.wild.com"))
 	c.ingress("ns/app", withTLS("a.com", "tls")+rules(rule("a.com", "Prefix / app")),
 		nginx+"auth-type", "basic", nginx+"auth-secret", "users")
-	c.ingress("ns/api", rules(rule("a.com", "Prefix /api app"), rule("plain.com", "Prefix / app"), rule("x.wild.com", "Prefix / app")))
-	c.ingress("ns/solver", rules(rule("a.com", "ImplementationSpecific /.well-known/acme-challenge/t solver")),
+	c.ingress("ns/api", rules(rule("a.com", "Prefix /api app"), rule("plain.com", "Prefix / app"),
+		rule("x.wild.com", "Prefix / app")))
+	c.ingress("ns/solver", rules(rule("a.com",
+		"ImplementationSpecific /.well-known/acme-challenge/t solver")),
 		nginx+"whitelist-source-range", "0.0.0.0/0,::/0")
 	c.ingress("ns/wild", withTLS("*.wild.com", "tls")+rules(rule("*.wild.com", "Prefix / app")))
 	c.ingress("ns/pending", withTLS("pending.com", "missing")+rules(rule("pending.com", "Prefix /x app")))
 	c.serve()
 
-	c.expect("a.com/api 308", "plain.com/ app", "x.wild.com/ 308", "y.wild.com/ 308", "pending.com/x 308", "pending.com/y 308",
+	c.expect("a.com/api 308", "plain.com/ app", "x.wild.com/ 308", "y.wild.com/ 308",
+		"pending.com/x 308", "pending.com/y 308",
 		"a.com/.well-known/acme-challenge/t solver", "a.com/.well-known/acme-challenge/other 308",
 		"https://a.com/.well-known/acme-challenge/other 401", "https://pending.com/x app")
 	const hsts = "Strict-Transport-Security"
-	c.expectHeaders(c.expectWith("a.com/log%20in?a=1", "308"), "Location", "https://a.com/log%20in?a=1", hsts, "")
+	c.expectHeaders(c.expectWith("a.com/log%20in?a=1", "308"), "Location",
+		"https://a.com/log%20in?a=1", hsts, "")
 	c.expectHeaders(c.expectWith("https://a.com/api", "app"), hsts, "max-age=31536000; includeSubDomains")
 	c.expectHeaders(c.expectWith("https://a.com/", "401"), hsts, "max-age=31536000; includeSubDomains")
 	c.expectHeaders(c.expectWith("plain.com/", "app"), hsts, "")
@@ -130,7 +140,9 @@ func TestChoiceOfCertificate(t *testing.T) {
 	c.expectCertificate("c.com", standard)
 
 	c.secret("system/own", second)
-	c.objects.Gateways[0].Spec.Listeners[1].TLS.CertificateRefs = []gatewayv1.SecretObjectReference{{Name: "own"}}
+	c.objects.Gateways[0].Spec.Listeners[1].TLS.CertificateRefs = []gatewayv1.SecretObjectReference{
+		{Name: "own"},
+	}
 	c.serve()
 	c.expectCertificate("c.com", second)
 }
@@ -141,12 +153,16 @@ func TestForwardingHeaders(t *testing.T) {
 	c.ingress("ns/app", rules(rule("a.com", "Prefix / app")))
 	c.serve()
 
-	response := c.expectWith("https://a.com/", "app", "X-Forwarded-For", "192.0.2.9", "X-Forwarded-Port", "1",
+	response := c.expectWith("https://a.com/", "app", "X-Forwarded-For", "192.0.2.9",
+		"X-Forwarded-Port", "1",
 		"X-Scheme", "ftp", "Proxy", "evil", "X_User", "root", "X-Kept", "1")
-	c.expectHeaders(response, ">X-Forwarded-For", "127.0.0.1", ">X-Real-IP", "127.0.0.1", ">X-Original-Forwarded-For", "192.0.2.9",
-		">X-Forwarded-Host", "a.com", ">X-Forwarded-Port", "443", ">X-Forwarded-Proto", "https", ">X-Forwarded-Scheme", "https",
+	c.expectHeaders(response, ">X-Forwarded-For", "127.0.0.1", ">X-Real-IP", "127.0.0.1",
+		">X-Original-Forwarded-For", "192.0.2.9",
+		">X-Forwarded-Host", "a.com", ">X-Forwarded-Port", "443", ">X-Forwarded-Proto", "https",
+		">X-Forwarded-Scheme", "https",
 		">X-Scheme", "https", ">Via", "", ">Proxy", "", ">X_User", "", ">X-Kept", "1", "Received", "a.com/")
-	c.expectHeaders(c.expectWith("a.com/", "app"), ">X-Forwarded-Port", "80", ">X-Scheme", "http", ">X-Original-Forwarded-For", "")
+	c.expectHeaders(c.expectWith("a.com/", "app"), ">X-Forwarded-Port", "80", ">X-Scheme", "http",
+		">X-Original-Forwarded-For", "")
 }
 
 func TestRestrictionCoversOtherSpellings(t *testing.T) {
@@ -154,15 +170,19 @@ func TestRestrictionCoversOtherSpellings(t *testing.T) {
 	c.services("ns/app", "ns/other")
 	office := []string{nginx + "whitelist-source-range", "192.0.2.0/24"}
 	c.ingress("ns/public", rules(rule("a.com", "Prefix / app"), rule("b.com", "Prefix / app")))
-	c.ingress("ns/login", rules(rule("a.com", "ImplementationSpecific /wp-login app", "ImplementationSpecific /api other",
+	c.ingress("ns/login", rules(rule("a.com", "ImplementationSpecific /wp-login app",
+		"ImplementationSpecific /api other",
 		"Prefix /admin app", "Prefix /v1:admin other")), office...)
 	c.ingress("ns/regex", rules(rule("b.com", "ImplementationSpecific /café/@(.*) app",
 		"ImplementationSpecific /jobs[:@]run app")), append(office, nginx+"use-regex", "true")...)
-	c.ingress("ns/moved", rules(rule("a.com", "Prefix /moved app")), append(office, nginx+"permanent-redirect", "/")...)
+	c.ingress("ns/moved", rules(rule("a.com", "Prefix /moved app")),
+		append(office, nginx+"permanent-redirect", "/")...)
 	c.serve()
 	c.expect("b.com/jobs%3Arun 403", "a.com/moved 301", "a.com//moved 400")
-	c.expect("a.com/wp-login.php 403", "a.com/api/x 403", "a.com/api-docs app", "a.com/administrator app", "a.com//admin 400",
-		"a.com/v1%3aadmin/x 403", "a.com/v1:administrator app", "b.com/caf%C3%A9/@x 403", "b.com/CAF%C3%A9/%40x 403", "b.com/cafe app")
+	c.expect("a.com/wp-login.php 403", "a.com/api/x 403", "a.com/api-docs app",
+		"a.com/administrator app", "a.com//admin 400",
+		"a.com/v1%3aadmin/x 403", "a.com/v1:administrator app", "b.com/caf%C3%A9/@x 403",
+		"b.com/CAF%C3%A9/%40x 403", "b.com/cafe app")
 	c.expectWarnings("ns/login Differs /wp-login.php")
 }
 

@@ -6,7 +6,6 @@ package ingress
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -21,8 +20,8 @@ import (
 	"github.com/pyserve/pyserve/control/gateway/translate"
 )
 
-// A Converter converts snapshots, and caches work between them by pointer, as a [translate.Translator] does. The zero
-// value is ready to use. It is not safe for concurrent use.
+// A Converter converts snapshots, and caches work between them by pointer, as a
+// [translate.Translator] does. The zero value is ready to use. It is not safe for concurrent use.
 type Converter struct {
 	Config Config // must not change after the first call
 
@@ -54,8 +53,8 @@ type pass struct {
 	keys     []serverKey // of inputs, in order of their creation
 }
 
-// Convert sets the Ingress fields of objects, whose Gateways it reads, and completes its Proxies. It returns the
-// reports from the oldest Ingress to the newest.
+// Convert sets the Ingress fields of objects, whose Gateways it reads, and completes its Proxies.
+// It returns the reports from the oldest Ingress to the newest.
 func (c *Converter) Convert(objects *translate.Objects, classes []*networkingv1.IngressClass,
 	ingresses []*networkingv1.Ingress, lookup nginx.Lookup) []Report {
 	p := &pass{
@@ -138,7 +137,8 @@ func (p *pass) dropCanaryHosts() {
 		}
 		for _, host := range r.converted.hosts {
 			if p.inputs[serverKey{r.Gateway, host}] == nil {
-				r.warnf(ReasonConflict, "the canary gets no requests for %s, which no other Ingress has", host)
+				r.warnf(ReasonConflict, "the canary gets no requests for %s, which no other "+
+					"Ingress has", host)
 			}
 		}
 	}
@@ -168,7 +168,8 @@ func (p *pass) addGateways(classes []*networkingv1.IngressClass) {
 		}
 		g := &translate.IngressGateway{Certificate: p.defaultCertificate()}
 		p.objects.IngressGateways[name] = g
-		if proxies := p.objects.Proxies[name]; len(proxies.Trusted) == 0 && len(settings.Proxies.Trusted) > 0 {
+		if proxies := p.objects.Proxies[name]; len(proxies.Trusted) == 0 &&
+			len(settings.Proxies.Trusted) > 0 {
 			proxies.Trusted, proxies.Protocol = settings.Proxies.Trusted, settings.Proxies.Protocol
 			p.objects.Proxies[name], g.ClientIPHeader = proxies, settings.ClientIPHeader
 		}
@@ -206,7 +207,8 @@ func (p *pass) addAliases() {
 	for _, key := range p.keys {
 		in := p.inputs[key]
 		i := slices.IndexFunc(in.members, func(c *conversion) bool {
-			return c.annotations.Aliases != nil && c.annotations.Canary == nil && slices.Contains(c.hosts, key.host)
+			return c.annotations.Aliases != nil && c.annotations.Canary == nil &&
+				slices.Contains(c.hosts, key.host)
 		})
 		if i < 0 || key.host == "" {
 			continue
@@ -307,11 +309,10 @@ func (p *pass) addWWWRedirect(s *server) {
 	}
 }
 
-// addRoutes adds the routes of one Ingress. Their order decides which get a number in their name: first the paths in
-// the order of the rules, and then the default backends by host.
+// addRoutes adds the routes of one Ingress. Their order decides which get a number in their name:
+// first the paths in the order of the rules, and then the default backends by host.
 func (p *pass) addRoutes(c *conversion, servers []*server) {
-	add := func(fallback bool, position func(*server) string) {
-		slices.SortStableFunc(servers, func(a, b *server) int { return cmp.Compare(position(a), position(b)) })
+	add := func(fallback bool) {
 		for _, s := range servers {
 			for _, yields := range []bool{false, true} {
 				if route := s.routes[routeKey{c, yields, fallback}]; route != nil {
@@ -320,8 +321,17 @@ func (p *pass) addRoutes(c *conversion, servers []*server) {
 			}
 		}
 	}
-	add(false, func(s *server) string { return fmt.Sprintf("%9d", slices.Index(c.hosts, s.source)) })
-	add(true, func(s *server) string { return cmp.Or(s.host, "~") })
+
+	slices.SortStableFunc(servers, func(a, b *server) int {
+		return slices.Index(c.hosts, a.source) - slices.Index(c.hosts, b.source)
+	})
+	add(false)
+
+	const last = "~" // follows every host name
+	slices.SortStableFunc(servers, func(a, b *server) int {
+		return cmp.Compare(cmp.Or(a.host, last), cmp.Or(b.host, last))
+	})
+	add(true)
 }
 
 func byName[T metav1.Object](objects []T) map[types.NamespacedName]T {

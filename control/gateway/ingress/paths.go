@@ -51,7 +51,8 @@ func pathRegex(path string) (string, error) { return encodeRegex("(?i)^" + path)
 func encodeRegex(text string) (string, error) {
 	parsed, err := resyntax.Parse(text, resyntax.Perl)
 	if err != nil {
-		return "", fmt.Errorf("not a regex in RE2 syntax, which has no lookaheads or backreferences: %w", err)
+		return "", fmt.Errorf("not a regex in RE2 syntax, which has no lookaheads or "+
+			"backreferences: %w", err)
 	}
 	if encodeLiterals(parsed) {
 		text = parsed.String()
@@ -103,7 +104,8 @@ func encodeClass(e *resyntax.Regexp) (changed bool) {
 				return false
 			}
 			if hasEncodable(string(r)) {
-				escapes = append(escapes, &resyntax.Regexp{Op: resyntax.OpLiteral, Rune: []rune(fmt.Sprintf("%%%X", r))})
+				escapes = append(escapes,
+					&resyntax.Regexp{Op: resyntax.OpLiteral, Rune: []rune(fmt.Sprintf("%%%X", r))})
 			}
 		}
 	}

@@ -22,7 +22,8 @@ func TestRefusedRequestsDoNotReachTheNamespace(t *testing.T) {
 	inBothModes(t, func(c *cluster) {
 		c.services("ns/app", "ns/public")
 		site := func(host, path string, annotations ...string) {
-			c.ingress("ns/public-"+host, rules(rule(host, "Prefix / public", "Prefix /admin/open/to/all/of/us public")))
+			c.ingress("ns/public-"+host, rules(rule(host, "Prefix / public",
+				"Prefix /admin/open/to/all/of/us public")))
 			c.ingress("ns/"+host, rules(rule(host, path)), append(annotations, snippet, "deny all;")...)
 		}
 		site("literal", "Prefix /admin app")
@@ -38,15 +39,18 @@ func TestRefusedRequestsDoNotReachTheNamespace(t *testing.T) {
 		c.ingress("ns/solver", rules(rule("mtls", "Exact /.well-known/acme-challenge/t public")))
 		c.serve()
 
-		c.expect("literal/admin/x 503", "literal/adminx public", "literal//admin 400", "literal/admin/open/to/all/of/us public",
+		c.expect("literal/admin/x 503", "literal/adminx public", "literal//admin 400",
+			"literal/admin/open/to/all/of/us public",
 			"loose/wp-login.php 503", "loose/wp-log public", "loose//wp-login.php 400",
-			"regex/admin/users 503", "regex/METRICS 503", "regex/ public", "regex/other public", "regex//metrics 400",
+			"regex/admin/users 503", "regex/METRICS 503", "regex/ public", "regex/other public",
+			"regex//metrics 400",
 			"regex/admin/open/to/all/of/us public", "regex/metrics;x 503",
 			"rewrite/ADMIN 503", "rewrite/administrator 503", "rewrite/ public",
 			"exact/admin/x 503", "exact/ public",
 			"lookahead/admin/users 503", "lookahead/ public", "either/z 503",
 			"encoded/v1:admin 503", "encoded/v1%3Aadmin 503", "encoded/v1 public",
-			"mtls/reports 503", "mtls/ 503", "mtls/.well-known/acme-challenge/t public", "server/metrics 503")
+			"mtls/reports 503", "mtls/ 503", "mtls/.well-known/acme-challenge/t public",
+			"server/metrics 503")
 	})
 }
 
@@ -59,13 +63,16 @@ func TestRefusedRequestsDoNotReachLessSpecificHosts(t *testing.T) {
 	c.ingress("ns/regex", rules(rule("x.a.com", "ImplementationSpecific /[a-z]/secret app")),
 		nginx+"use-regex", "true", nginx+"server-alias", "alias.com")
 	c.ingress("ns/mtls", rules(rule("b.com", "Prefix /api app")), nginx+"auth-tls-secret", "ns/ca")
-	c.ingress("ns/default", "defaultBackend: "+backend("app")+", rules: [{host: c.com}]", nginx+"auth-url", "http://auth")
+	c.ingress("ns/default", "defaultBackend: "+backend("app")+", rules: [{host: c.com}]",
+		nginx+"auth-url", "http://auth")
 	c.serve()
 
-	c.expect("x.a.com/w/secret 503", "x.a.com/h/secret 503", "x.a.com/f/secret 503", "x.a.com/o/secret other",
+	c.expect("x.a.com/w/secret 503", "x.a.com/h/secret 503", "x.a.com/f/secret 503",
+		"x.a.com/o/secret other",
 		"x.a.com/w wildcard", "x.a.com/h hostless", "x.a.com/f fallback", "y.a.com/w/secret wildcard",
 		"alias.com/h/secret 503", "alias.com/h hostless",
-		"b.com/h 503", "b.com/ 503", "b.com/o other", "c.com/h 503", "c.com/o other", "d.com/h/secret hostless")
+		"b.com/h 503", "b.com/ 503", "b.com/o other", "c.com/h 503", "c.com/o other",
+		"d.com/h/secret hostless")
 }
 
 func TestRefusedIngressDoesNotAffectOthers(t *testing.T) {
@@ -76,10 +83,12 @@ func TestRefusedIngressDoesNotAffectOthers(t *testing.T) {
 			"server": {nginx + "server-snippet", "deny all;"}, "root": {nginx + "app-root", "/x"},
 			"passthrough": {nginx + "ssl-passthrough", "true"},
 		} {
-			c.ingress("bad/"+name, rules(rule(name, "ImplementationSpecific /.* app", "Prefix / app", "Prefix /route app")),
+			c.ingress("bad/"+name, rules(rule(name, "ImplementationSpecific /.* app",
+				"Prefix / app", "Prefix /route app")),
 				append(annotations, snippet, "deny all;")...)
 			c.ingress("good/"+name, rules(rule(name, "Prefix / app")))
-			c.route("bad/"+name, "spec: {hostnames: ["+name+"], rules: [{matches: [{path: {value: /route}}], "+
+			c.route("bad/"+name, "spec: {hostnames: ["+name+"], rules: [{matches: [{path: {value: "+
+				"/route}}], "+
 				"backendRefs: [{name: route, port: 80}]}]}")
 			defer c.expect(name+"/ app", name+"/page app", name+"/route/x route")
 		}
@@ -87,9 +96,11 @@ func TestRefusedIngressDoesNotAffectOthers(t *testing.T) {
 		c.ingress("good/default", "defaultBackend: "+backend("app"))
 
 		// The regex covers a path that an older HTTPRoute has taken from an Ingress of the namespace.
-		c.route("bad/older", "spec: {hostnames: [shared], rules: [{backendRefs: [{name: route, port: 80}]}]}")
+		c.route("bad/older", "spec: {hostnames: [shared], rules: [{backendRefs: [{name: route, "+
+			"port: 80}]}]}")
 		c.ingress("bad/public", rules(rule("shared", "Prefix / app")))
-		c.ingress("bad/shared", rules(rule("shared", "ImplementationSpecific /a.+ app")), nginx+"use-regex", "true", snippet, "x")
+		c.ingress("bad/shared", rules(rule("shared", "ImplementationSpecific /a.+ app")),
+			nginx+"use-regex", "true", snippet, "x")
 		c.serve()
 		c.expect("unknown/ app", "shared/ab route")
 	})
@@ -127,7 +138,8 @@ func TestIgnoredAnnotations(t *testing.T) {
 	inBothModes(t, func(c *cluster) {
 		const ignore = "pyserve.io/ignore-annotations"
 		c.services("ns/app")
-		c.ingress("ns/all", rules(rule("all", "Prefix / app")), snippet, "x", nginx+"enable-modsecurity", "true",
+		c.ingress("ns/all", rules(rule("all", "Prefix / app")), snippet, "x",
+			nginx+"enable-modsecurity", "true",
 			ignore, snippet+", enable-modsecurity")
 		c.ingress("ns/some", rules(rule("some", "Prefix / app")), snippet, "x", nginx+"server-snippet", "x",
 			ignore, "server-snippet")
@@ -140,11 +152,14 @@ func TestRefusedRegexChangesOnlyItsNamespace(t *testing.T) {
 	c := newNginxCluster(t)
 	c.services("ns/app", "other/other")
 	c.ingress("other/app", rules(rule("a.com", "Exact /status other", "Prefix /c++ other")))
-	c.ingress("ns/regex", rules(rule("a.com", "ImplementationSpecific /x.+ app")), nginx+"use-regex", "true", snippet, "x")
-	c.ingress("ns/admin", rules(rule("a.com", "Prefix /admin app")), nginx+"whitelist-source-range", "192.0.2.1")
+	c.ingress("ns/regex", rules(rule("a.com", "ImplementationSpecific /x.+ app")),
+		nginx+"use-regex", "true", snippet, "x")
+	c.ingress("ns/admin", rules(rule("a.com", "Prefix /admin app")), nginx+"whitelist-source-range",
+		"192.0.2.1")
 	c.ingress("ns/public", rules(rule("a.com", "Prefix / app")))
 	c.serve()
-	c.expect("a.com/status other", "a.com/status/x app", "a.com/c++ other", "a.com/xy 503", "a.com/ADMIN 403")
+	c.expect("a.com/status other", "a.com/status/x app", "a.com/c++ other", "a.com/xy 503",
+		"a.com/ADMIN 403")
 }
 
 func TestClientCertificatesAreNeverLost(t *testing.T) {
@@ -155,8 +170,10 @@ func TestClientCertificatesAreNeverLost(t *testing.T) {
 	c.annotated("lookahead", rules(rule("a.com", "ImplementationSpecific /a/(?!x) app")), secret)
 	c.annotated("regex", rules(rule("a.com", "Prefix / app")), "use-regex=true")
 	c.annotated("hostless", rules(rule("", "Prefix / app")), secret)
-	c.annotated("wildcard", rules(rule("*.b.com", "Prefix / app"), rule(strings.Repeat("x", 70), "Prefix / app")), secret)
-	c.ingress("other/large", rules(rule("x.b.com", append(manyRegexes(), "Prefix / other")...)), nginx+"use-regex", "true")
+	c.annotated("wildcard", rules(rule("*.b.com", "Prefix / app"),
+		rule(strings.Repeat("x", 70), "Prefix / app")), secret)
+	c.ingress("other/large", rules(rule("x.b.com", append(manyRegexes(), "Prefix / other")...)),
+		nginx+"use-regex", "true")
 	c.serve()
 	c.expect("https://a.com/ 503", "https://unknown/ 503", "https://x.b.com/ failed")
 }
@@ -172,7 +189,8 @@ func manyRegexes() (paths []string) {
 func TestProtectedIngressBeyondALimitIsNotBypassed(t *testing.T) {
 	c := newNginxCluster(t)
 	c.services("ns/app", "other/other")
-	c.ingress("ns/public", rules(rule("a.com", "Prefix / app"), rule("", "Prefix / app"), rule("b.com", "Prefix / app")))
+	c.ingress("ns/public", rules(rule("a.com", "Prefix / app"), rule("", "Prefix / app"),
+		rule("b.com", "Prefix / app")))
 	c.ingress("other/app", rules(rule("a.com", "Prefix /other other")))
 	c.annotated("large", rules(rule("a.com", append(manyRegexes(), "Prefix /admin app")...)),
 		"use-regex=true", "whitelist-source-range=192.0.2.1")

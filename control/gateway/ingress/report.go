@@ -16,7 +16,7 @@ import (
 // Reasons of warnings.
 const (
 	ReasonUnsupportedAnnotations = "UnsupportedAnnotations" // the Ingress is refused
-	ReasonDiffers                = "Differs"                // it is served, but not exactly as by ingress-nginx
+	ReasonDiffers                = "Differs"                // from ingress-nginx
 	ReasonIgnored                = "Ignored"
 	ReasonConflict               = "Conflict"
 	ReasonInvalid                = "Invalid"
@@ -44,17 +44,19 @@ func (r *Report) warnf(reason, format string, args ...any) {
 	r.warnings = append(r.warnings, Warning{reason, fmt.Sprintf(format, args...)})
 }
 
-// Warnings returns the reasons why the Ingress, or a part of it, is not served. result is the translation of the
-// converted objects.
+// Warnings returns the reasons why the Ingress, or a part of it, is not served. result is the
+// translation of the converted objects.
 func (r Report) Warnings(result *translate.Result) []Warning {
 	if r.Gateway.Name == "" {
-		return []Warning{{ReasonNoGateway, "the IngressClass has no Gateway: set its parameters to the Gateway's " +
-			"apiGroup, kind, namespace and name"}}
+		return []Warning{{ReasonNoGateway,
+			"the IngressClass has no Gateway: set its parameters to the Gateway's " +
+				"apiGroup, kind, namespace and name"}}
 	}
 	r.warnings = slices.Clone(r.warnings)
 	serves := func(g *translate.Gateway) bool { return g.Accepted && nameOf(g.Object) == r.Gateway }
 	if !slices.ContainsFunc(result.Gateways, serves) {
-		r.warnf(ReasonNoGateway, "the Gateway %s of the IngressClass does not exist or is not accepted", r.Gateway)
+		r.warnf(ReasonNoGateway, "the Gateway %s of the IngressClass does not exist or is "+
+			"not accepted", r.Gateway)
 	}
 	for _, problem := range result.IngressProblems[nameOf(r.Ingress)] {
 		r.warnf(ReasonInvalid, "%s", problem)
@@ -64,11 +66,14 @@ func (r Report) Warnings(result *translate.Result) []Warning {
 
 // IsRefused reports whether a part of the Ingress is not served, because that could expose it.
 func (r Report) IsRefused() bool {
-	return slices.ContainsFunc(r.warnings, func(w Warning) bool { return w.Reason == ReasonUnsupportedAnnotations })
+	return slices.ContainsFunc(r.warnings, func(w Warning) bool {
+		return w.Reason == ReasonUnsupportedAnnotations
+	})
 }
 
-// StatusUpdate returns a copy of the Ingress whose status has the Gateway's addresses, or nil if the status must
-// stay. That of a refused Ingress stays, because other tools would publish a new address, or withdraw the old one.
+// StatusUpdate returns a copy of the Ingress whose status has the Gateway's addresses, or nil if
+// the status must stay. That of a refused Ingress stays, because other tools would publish a new
+// address, or withdraw the old one.
 func (r Report) StatusUpdate(addresses []gatewayv1.GatewayStatusAddress) *networkingv1.Ingress {
 	if r.IsRefused() || !r.publishes {
 		return nil

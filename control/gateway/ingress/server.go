@@ -113,50 +113,53 @@ func (s *server) findRegexes(all []*location) {
 }
 
 func hasRoot(locations []*location) bool {
-	return slices.ContainsFunc(locations, func(l *location) bool { return l.path == "/" && !l.isExact() && !l.isDefault })
+	return slices.ContainsFunc(locations, func(l *location) bool {
+		return l.path == "/" && !l.isExact() && !l.isDefault
+	})
 }
 
 // defaultLocation returns the location for requests that match no path, or nil.
-func (s *server) defaultLocation() *location {
-	var candidates []*location
-	for _, c := range s.members {
-		l := c.defaults[s.source]
-		if s.source == "" {
-			l = c.catchAll
-		}
+func (s *server) defaultLocation() (winner *location) {
+	for _, l := range s.defaultCandidates() {
 		switch {
-		case c.annotations.Canary != nil:
-		case l != nil && c.refused && s.source == "" && len(c.hosts) > 0: // a 503 must not spread to other hosts
-		case l != nil:
-			candidates = append(candidates, l)
-		}
-	}
-	if s.source != "" && s.members[0].compatible() { // only the first Ingress of a host decides
-		candidates = candidates[:min(1, len(candidates))]
-	}
-
-	// An Ingress without rules exists only to provide the default backend, so it precedes older ones with rules.
-	slices.SortStableFunc(candidates, func(a, b *location) int { return cmp.Compare(a.owner.defaultRank(), b.owner.defaultRank()) })
-	var winner *location
-	for _, l := range candidates {
-		if winner == nil || l.owner.in.UID != baseUID && s.displaces(l, winner) {
+		case winner == nil:
 			winner = l
-		} else if l.owner.in.UID == baseUID || len(l.owner.hosts) > 0 && s.source == "" {
-			continue
-		} else if s.source == "" {
-			s.warnf(l.owner, ReasonConflict, "the default backend is not used: the Ingress %s has precedence", nameOf(winner.owner.in))
-		} else {
+		case l.owner.in.UID == baseUID:
+		case s.source != "" && l.owner.compatible(): // only the first Ingress of a host decides
+		case s.displaces(l, winner):
+			winner = l
+		case s.source != "":
 			s.reportConflict(l, winner, "default backend")
+		case len(l.owner.hosts) == 0:
+			s.warnf(l.owner, ReasonConflict, "the default backend is not used: the Ingress %s has precedence",
+				nameOf(winner.owner.in))
 		}
 	}
 	return winner
 }
 
-func (c *conversion) defaultRank() int {
-	if c.in.UID == baseUID {
-		return 2
+// defaultCandidates returns the members' default locations in order of precedence.
+func (s *server) defaultCandidates() (candidates []*location) {
+	for _, c := range s.members {
+		l := c.defaults[s.source]
+		if s.source == "" && (!c.refused || len(c.hosts) == 0) { // a 503 must not spread to other hosts
+			l = c.catchAll
+		}
+		if l != nil && c.annotations.Canary == nil {
+			candidates = append(candidates, l)
+		}
 	}
-	return min(1, len(c.hosts))
+
+	// An Ingress without rules exists only to provide the default backend, so it precedes older
+	// ones with rules.
+	rank := func(l *location) int {
+		if l.owner.in.UID == baseUID {
+			return 2
+		}
+		return min(1, len(l.owner.hosts))
+	}
+	slices.SortStableFunc(candidates, func(a, b *location) int { return rank(a) - rank(b) })
+	return candidates
 }
 
 // displaces reports whether a location takes a path from an older one. A refused Ingress never
@@ -265,7 +268,9 @@ func (s *server) addRule(l *location, rule translate.IngressRule, actions ...tra
 	case refused && l.isDefault && l.service == "":
 		rule.Actions = append(s.guardActions(l), respond(http.StatusNotFound))
 	case refused:
-		rule.Actions = []translate.IngressAction{{Options: translate.Unavailable(http.StatusServiceUnavailable)}}
+		rule.Actions = []translate.IngressAction{
+			{Options: translate.Unavailable(http.StatusServiceUnavailable)},
+		}
 	default:
 		rule.Actions = append(s.guardActions(l), actions...)
 	}
@@ -284,10 +289,12 @@ func (s *server) route(key routeKey) *translate.IngressRoute {
 
 func newRoute(in *networkingv1.Ingress, at serverKey) *translate.IngressRoute {
 	route := &gatewayv1.HTTPRoute{
-		ObjectMeta: metav1.ObjectMeta{Namespace: in.Namespace, Name: in.Name, CreationTimestamp: in.CreationTimestamp},
+		ObjectMeta: metav1.ObjectMeta{Namespace: in.Namespace, Name: in.Name,
+			CreationTimestamp: in.CreationTimestamp},
 	}
 	route.Spec.ParentRefs = []gatewayv1.ParentReference{{
-		Namespace: new(gatewayv1.Namespace(at.gateway.Namespace)), Name: gatewayv1.ObjectName(at.gateway.Name),
+		Namespace: new(gatewayv1.Namespace(at.gateway.Namespace)),
+		Name:      gatewayv1.ObjectName(at.gateway.Name),
 	}}
 	if at.host != "" {
 		route.Spec.Hostnames = []gatewayv1.Hostname{gatewayv1.Hostname(at.host)}

@@ -16,14 +16,15 @@ import (
 	"github.com/pyserve/pyserve/control/gateway/nginx"
 )
 
-// CopyName is the name of the ConfigMap with the last readable settings of ingress-nginx. It keeps the Ingresses
-// served when ingress-nginx is uninstalled, also after a change of the leader.
+// CopyName is the name of the ConfigMap with the last readable settings of ingress-nginx. It keeps
+// the Ingresses served when ingress-nginx is uninstalled, also after a change of the leader.
 const CopyName = "pyserve-nginx-config"
 
 // servedKey is the key of the copy's BinaryData that holds a servedSet.
 const servedKey = "served.json"
 
-// servedSet describes the Ingresses of other controllers' classes that existed while the settings were readable.
+// servedSet describes the Ingresses of other controllers' classes that existed while the settings
+// were readable.
 type servedSet struct {
 	Classes []string    `json:"classes"`
 	Newest  metav1.Time `json:"newest"`
@@ -32,7 +33,8 @@ type servedSet struct {
 
 func (s *servedSet) has(r *Report) bool {
 	created := r.Ingress.CreationTimestamp
-	return slices.Contains(s.Classes, r.class) && (created.Before(&s.Newest) || slices.Contains(s.UIDs, r.Ingress.UID))
+	return slices.Contains(s.Classes, r.class) &&
+		(created.Before(&s.Newest) || slices.Contains(s.UIDs, r.Ingress.UID))
 }
 
 // globalSettings follows the ConfigMap of ingress-nginx.
@@ -60,20 +62,23 @@ func (g *globalSettings) update(c *Config, reports []Report, lookup nginx.Lookup
 		switch {
 		case readable:
 			source, g.served, g.unreadable = original, newServedSet(reports), ""
-		case source == nil && g.stored != nil && json.Unmarshal(g.stored.BinaryData[servedKey], &g.served) == nil:
+		case source == nil && g.stored != nil &&
+			json.Unmarshal(g.stored.BinaryData[servedKey], &g.served) == nil:
 			source = g.stored
 		}
 	}
 
 	// New settings convert every Ingress again, so a change of the metadata must not cause them.
 	if g.settings == nil || source != g.source && (g.source == nil || !sameSettings(source, g.source)) {
-		g.settings = nginx.ReadSettings(source, nginx.Flags{SSLPassthrough: c.SSLPassthrough, Incomplete: c.Incomplete})
+		g.settings = nginx.ReadSettings(source,
+			nginx.Flags{SSLPassthrough: c.SSLPassthrough, Incomplete: c.Incomplete})
 	}
 	g.source = source
 }
 
 func sameSettings(a, b *corev1.ConfigMap) bool {
-	return maps.Equal(a.Data, b.Data) && a.Annotations[nginx.IgnoreAnnotation] == b.Annotations[nginx.IgnoreAnnotation]
+	return maps.Equal(a.Data, b.Data) &&
+		a.Annotations[nginx.IgnoreAnnotation] == b.Annotations[nginx.IgnoreAnnotation]
 }
 
 func newServedSet(reports []Report) (s servedSet) {
@@ -101,35 +106,43 @@ func (g *globalSettings) refusal(r *Report) string {
 		"restore it, or change the chart value ingress.nginxConfig"
 }
 
-// isSolver reports whether an Ingress only answers ACME challenges, which served Ingresses need for their renewals.
+// isSolver reports whether an Ingress only answers ACME challenges, which served Ingresses need for
+// their renewals.
 func isSolver(in *networkingv1.Ingress) bool {
-	isOther := func(p networkingv1.HTTPIngressPath) bool { return !strings.HasPrefix(p.Path, nginx.ChallengePath+"/") }
-	return in.Spec.DefaultBackend == nil && !slices.ContainsFunc(in.Spec.Rules, func(rule networkingv1.IngressRule) bool {
-		return rule.HTTP == nil || slices.ContainsFunc(rule.HTTP.Paths, isOther)
-	})
+	isOther := func(p networkingv1.HTTPIngressPath) bool {
+		return !strings.HasPrefix(p.Path, nginx.ChallengePath+"/")
+	}
+	return in.Spec.DefaultBackend == nil &&
+		!slices.ContainsFunc(in.Spec.Rules, func(rule networkingv1.IngressRule) bool {
+			return rule.HTTP == nil || slices.ContainsFunc(rule.HTTP.Paths, isOther)
+		})
 }
 
 func (g *globalSettings) warn(r *Report) {
 	switch {
 	case g.unreadable == "" || r.converted.refused:
 	case g.source == nil:
-		r.warnf(ReasonNotFound, "the ConfigMap %s of ingress.nginxConfig does not exist, so the default settings apply", g.unreadable)
+		r.warnf(ReasonNotFound, "the ConfigMap %s of ingress.nginxConfig does not exist, so the "+
+			"default settings apply", g.unreadable)
 	default:
-		r.warnf(ReasonNotFound, "the ConfigMap %s of ingress.nginxConfig does not exist, so its last settings apply", g.unreadable)
+		r.warnf(ReasonNotFound, "the ConfigMap %s of ingress.nginxConfig does not exist, so its "+
+			"last settings apply", g.unreadable)
 	}
 }
 
 // Settings returns the global settings of the last conversion.
 func (c *Converter) Settings() *nginx.Settings { return c.global.settings }
 
-// CopyUpdate returns the ConfigMap [CopyName] if it must be created or updated after the last conversion, or nil.
+// CopyUpdate returns the ConfigMap [CopyName] if it must be created or updated after the last
+// conversion, or nil.
 func (c *Converter) CopyUpdate() *corev1.ConfigMap {
 	g := &c.global
 	if g.source == nil || g.owner == nil {
 		return nil
 	}
 	served, _ := json.Marshal(g.served) // these types always convert
-	if g.stored != nil && sameSettings(g.source, g.stored) && string(g.stored.BinaryData[servedKey]) == string(served) {
+	if g.stored != nil && sameSettings(g.source, g.stored) &&
+		string(g.stored.BinaryData[servedKey]) == string(served) {
 		return nil
 	}
 

@@ -20,7 +20,9 @@ func (c *cluster) settings(data string) {
 }
 
 func (c *cluster) removeSettings() {
-	c.objects.ConfigMaps = slices.DeleteFunc(c.objects.ConfigMaps, func(cm *corev1.ConfigMap) bool { return cm.Name == "nginx" })
+	c.objects.ConfigMaps = slices.DeleteFunc(c.objects.ConfigMaps, func(cm *corev1.ConfigMap) bool {
+		return cm.Name == "nginx"
+	})
 }
 
 // restart discards what the controller has in memory.
@@ -39,8 +41,10 @@ func TestGlobalDefaults(t *testing.T) {
 	c.site("shared", all, "auth-type=basic", "auth-secret=other/users")
 	c.serve()
 
-	c.expect("default/ 301", "https://default/ 403", "https://shared/ 401", "unknown/healthz ", "unknown/ 404")
-	c.expectHeaders(c.expectWith("https://own/", "app", "X_A", "1"), "Strict-Transport-Security", "max-age=60", ">X_A", "1")
+	c.expect("default/ 301", "https://default/ 403", "https://shared/ 401", "unknown/healthz ",
+		"unknown/ 404")
+	c.expectHeaders(c.expectWith("https://own/", "app", "X_A", "1"), "Strict-Transport-Security",
+		"max-age=60", ">X_A", "1")
 	if got, _ := c.send("POST", "own/", "12345"); got != "413" {
 		t.Errorf("a body over the global limit got %s, want 413", got)
 	}
@@ -133,7 +137,8 @@ func TestOtherClasses(t *testing.T) {
 	c := newNginxCluster(t)
 	c.converter.Config.Classes = []string{"nginx"}
 	c.classes = append(c.classes, object[networkingv1.IngressClass](c, "/nginx",
-		"{metadata: {annotations: {ingressclass.kubernetes.io/is-default-class: 'true'}}, spec: {controller: k8s.io/ingress-nginx}}"))
+		"{metadata: {annotations: {ingressclass.kubernetes.io/is-default-class: 'true'}}, spec: "+
+			"{controller: k8s.io/ingress-nginx}}"))
 	c.services("ns/app")
 	c.foreign("listed", "nginx")
 	c.foreign("internal", "internal")
@@ -162,7 +167,8 @@ func TestMissingSettings(t *testing.T) {
 	c.site("own")
 	c.serve()
 	c.expect("old/ 503", "own/ app")
-	c.expectWarnings("ns/old UnsupportedAnnotations edge/nginx does not exist", "ns/own NotFound default settings")
+	c.expectWarnings("ns/old UnsupportedAnnotations edge/nginx does not exist",
+		"ns/own NotFound default settings")
 
 	c.settings(`force-ssl-redirect: "true"`)
 	last := c.foreign("last", "nginx")
@@ -176,10 +182,12 @@ func TestMissingSettings(t *testing.T) {
 	// ingress-nginx is uninstalled, within the second in which the last served Ingress was created.
 	c.removeSettings()
 	c.foreign("new", "nginx").CreationTimestamp = last.CreationTimestamp
-	c.ingress("ns/solver", rules(rule("old", "Exact /.well-known/acme-challenge/t app"))).Spec.IngressClassName = new("nginx")
+	c.ingress("ns/solver", rules(rule("old",
+		"Exact /.well-known/acme-challenge/t app"))).Spec.IngressClassName = new("nginx")
 	for range 2 {
 		c.serve()
-		c.expect("old/ 308", "https://old/ app", "https://last/ app", "https://new/ 503", "old/.well-known/acme-challenge/t app")
+		c.expect("old/ 308", "https://old/ app", "https://last/ app", "https://new/ 503",
+			"old/.well-known/acme-challenge/t app")
 		c.restart()
 	}
 

@@ -99,11 +99,13 @@ func (c *cluster) connect(original *model.Resources) *model.Resources {
 		if route.GetMirror().GetHost() == "mirror.test" {
 			address := netip.MustParseAddrPort(c.addresses("mirror")[0].Address)
 			r.Routes[name], local = proto.CloneOf(route), true
-			r.Routes[name].Mirror.Host, r.Routes[name].Mirror.Port = address.Addr().String(), uint32(address.Port())
+			r.Routes[name].Mirror.Host, r.Routes[name].Mirror.Port = address.Addr().String(),
+				uint32(address.Port())
 		}
 		if url := route.GetAuth().GetForward().GetUrl(); strings.Contains(url, "auth.test") {
 			r.Routes[name], local = proto.CloneOf(route), true
-			r.Routes[name].GetAuth().GetForward().Url = strings.Replace(url, "auth.test", c.addresses("auth")[0].Address, 1)
+			r.Routes[name].GetAuth().GetForward().Url = strings.Replace(url, "auth.test",
+				c.addresses("auth")[0].Address, 1)
 		}
 	}
 	if local {
@@ -113,8 +115,8 @@ func (c *cluster) connect(original *model.Resources) *model.Resources {
 	return &r
 }
 
-// get sends a request for a URL to the node, over HTTP/2 for https. It returns the backend's text, or else the
-// status, or "failed". header has pairs of names and values.
+// get sends a request for a URL to the node, over HTTP/2 for https. It returns the backend's text,
+// or else the status, or "failed". header has pairs of names and values.
 func (c *cluster) get(url string, header ...string) (string, *http.Response) {
 	c.t.Helper()
 	return c.send(http.MethodGet, url, "", header...)
@@ -143,7 +145,9 @@ func (c *cluster) send(method, url, body string, header ...string) (string, *htt
 			config.ServerName = c.client.ServerName
 		}
 	}
-	transport := &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: config, ExpectContinueTimeout: time.Minute}
+	transport := &http.Transport{
+		ForceAttemptHTTP2: true, TLSClientConfig: config, ExpectContinueTimeout: time.Minute,
+	}
 	defer transport.CloseIdleConnections()
 	for _, l := range c.node.Listeners() {
 		if l.Tls == (request.URL.Scheme == "https") {
@@ -177,7 +181,8 @@ func (c *cluster) expectWith(url, want string, header ...string) *http.Response 
 	return response
 }
 
-// expectHeaders checks pairs of names and values. A name that begins with ">" is a header that the backend got.
+// expectHeaders checks pairs of names and values. A name that begins with ">" is a header that the
+// backend got.
 func (c *cluster) expectHeaders(response *http.Response, pairs ...string) {
 	c.t.Helper()
 	for pair := range slices.Chunk(pairs, 2) {

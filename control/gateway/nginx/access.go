@@ -89,7 +89,8 @@ func (b *builder) addBasicAuth() {
 	}
 }
 
-// withoutRepeatedUsers blanks the lines of an htpasswd file whose user has an earlier one, which nginx uses.
+// withoutRepeatedUsers blanks the lines of an htpasswd file whose user has an earlier one, which
+// nginx uses.
 func withoutRepeatedUsers(file []byte) (result []byte) {
 	seen := map[string]bool{}
 	for line := range bytes.Lines(file) {

@@ -55,6 +55,8 @@ func (a *Annotations) readAppRoot() {
 	}
 }
 
+func (a *Annotations) readWWWRedirect() { a.WWWRedirect = a.bool("from-to-www-redirect", false) }
+
 func (a *Annotations) readPassthrough() {
 	const name = "ssl-passthrough"
 	if !a.bool(name, false) {
@@ -68,7 +70,8 @@ func (a *Annotations) readPassthrough() {
 
 func (a *Annotations) remarkServiceUpstream() {
 	if a.bool("service-upstream", false) {
-		a.remark("service-upstream", "requests go to the Service's endpoints, which matters only with a service mesh")
+		a.remark("service-upstream", "requests go to the Service's endpoints, which matters only "+
+			"with a service mesh")
 	}
 }
 
@@ -116,7 +119,8 @@ func (a *Annotations) readClientAuth() {
 		entry["ca_file"] = addFile(files, data["ca.crt"])
 	}
 	if mode == "unverified" {
-		a.differ("auth-tls-verify-client", "with optional_no_ca, ssl-client-verify is never SUCCESS, and there is no subject")
+		a.differ("auth-tls-verify-client",
+			"with optional_no_ca, ssl-client-verify is never SUCCESS, and there is no subject")
 	}
 	if mode == "require" || mode == "request" {
 		entry["verify_depth"] = max(1, a.int("auth-tls-verify-depth", 1))
@@ -133,7 +137,8 @@ func (a *Annotations) readClientAuth() {
 	if a.ClientAuth.IngressClientAuth, err = translate.NewIngressClientAuth(entry, files); err != nil {
 		a.refuse(name, "%v", err)
 	}
-	if _, err := regexp.Compile(a.ClientAuth.subject); err != nil || len(a.ClientAuth.subject) > MaxRegexBytes {
+	if _, err := regexp.Compile(a.ClientAuth.subject); err != nil ||
+		len(a.ClientAuth.subject) > MaxRegexBytes {
 		a.refuse("auth-tls-match-cn", "not a regex in RE2 syntax of at most %d bytes", MaxRegexBytes)
 	}
 }

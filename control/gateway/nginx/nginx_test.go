@@ -48,7 +48,8 @@ func TestEachAnnotationHasOneRow(t *testing.T) {
 func TestSubtract(t *testing.T) {
 	address := rapid.Custom(func(t *rapid.T) netip.Addr {
 		b := rapid.Byte().Draw(t, "byte")
-		return rapid.SampledFrom([]netip.Addr{netip.AddrFrom4([4]byte{b, 0, 0, b}), netip.AddrFrom16([16]byte{b, 15: b})}).Draw(t, "family")
+		return rapid.SampledFrom([]netip.Addr{netip.AddrFrom4([4]byte{b, 0, 0, b}),
+			netip.AddrFrom16([16]byte{b, 15: b})}).Draw(t, "family")
 	})
 	networks := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) netip.Prefix {
 		a := address.Draw(t, "address")

@@ -51,7 +51,9 @@ func (b *builder) addRewrite() {
 	template := func(text string) string { return b.template(name, text) }
 	if !strings.HasPrefix(path, "/") { // only with its own regex can a target begin with a group
 		rewrite["regex"] = "^.*?(?:" + b.Regex + ").*"
-		template = func(text string) string { return groupNumber.ReplaceAllString(b.template(name, text), "{$1}") }
+		template = func(text string) string {
+			return groupNumber.ReplaceAllString(b.template(name, text), "{$1}")
+		}
 	}
 	rewrite["to"] = template(path)
 	if strings.HasSuffix(target, "?") {

@@ -28,7 +28,8 @@ func (b *builder) addHTTPS() {
 func (b *builder) addRedirect() {
 	name, status, highest := "temporal-redirect", http.StatusFound, http.StatusTemporaryRedirect
 	if b.text(name) == "" {
-		name, status, highest = "permanent-redirect", http.StatusMovedPermanently, http.StatusPermanentRedirect
+		name, status, highest = "permanent-redirect", http.StatusMovedPermanently,
+			http.StatusPermanentRedirect
 	}
 	if b.CatchAll {
 		return

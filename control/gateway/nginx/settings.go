@@ -172,7 +172,8 @@ func (r *settingsReader) addBlocks(name, header string) {
 			regex = rest
 		}
 
-		if _, err := regexp.Compile("(?:" + regex + ")"); err != nil || regex == "" || len(regex) > MaxRegexBytes {
+		if _, err := regexp.Compile("(?:" + regex + ")"); err != nil || regex == "" ||
+			len(regex) > MaxRegexBytes {
 			r.refuse(name, fmt.Sprintf("%.100q is not a short regex in RE2 syntax", entry))
 		} else {
 			regexes = append(regexes, regex)

@@ -54,7 +54,7 @@ var table = []annotation{{
 	doc: "redirects `/` of the whole host, with a relative `Location`",
 }, {
 	names: strings.Fields("from-to-www-redirect"),
-	class: translated, ingress: func(a *Annotations) { a.WWWRedirect = a.bool("from-to-www-redirect", false) },
+	class: translated, ingress: (*Annotations).readWWWRedirect,
 	doc: "redirects the host's name with or without `www.`; to HTTPS if the host has TLS",
 }, {
 	names: strings.Fields("server-alias"),

@@ -116,7 +116,8 @@ func CheckHost(host string) error {
 // IsOwnPort reports whether nodes or the controller use a port for management.
 func IsOwnPort(port int) bool {
 	const controllerPort, controllerAdminPort = 7400, 7401
-	return slices.Contains([]int{AdminPort, GossipPort, mainPort, controllerPort, controllerAdminPort}, port)
+	return slices.Contains([]int{AdminPort, GossipPort, mainPort, controllerPort,
+		controllerAdminPort}, port)
 }
 
 func (c *compiler) addIngressRules() {
@@ -150,7 +151,9 @@ func (c *compiler) addIngressRule(rule *IngressRule) {
 		c.restrictsAccess = c.restrictsAccess || a.Options["auth"] != nil || a.Options["ip"] != nil
 		c.services = appendServices(c.services, a.Options)
 
-		m.action = &action{keys: pairs(b.options), regexSize: regexSizes(b.options), fileBytes: totalSize(b.files)}
+		m.action = &action{
+			keys: pairs(b.options), regexSize: regexSizes(b.options), fileBytes: totalSize(b.files),
+		}
 		problems := parseRoute(m.keys(false)+m.action.keys, b.files)
 		err = cmp.Or(err, firstError(problems, routePath))
 		warnings = append(warnings, ruleWarnings(problems)...)
@@ -230,7 +233,8 @@ func appendServices(services []string, value any) []string {
 // addVariants adds the variants of a match on the sites where it will be added itself.
 func (t *table) addVariants(m *match, sites []site) {
 	sites = slices.DeleteFunc(slices.Clone(sites), func(s site) bool {
-		return slices.ContainsFunc(t.slots[slot{address{s.listener.port, s.host}, m.pathMatch}], m.isHiddenBy)
+		return slices.ContainsFunc(t.slots[slot{address{s.listener.port, s.host}, m.pathMatch}],
+			m.isHiddenBy)
 	})
 	for _, variant := range m.variants {
 		t.addMatch(variant, sites)
@@ -264,7 +268,8 @@ func (c closedHosts) check(b *binding) *problem {
 	if cause == nil || cause == b {
 		return nil
 	}
-	return problemf(reasonLimitExceeded, "not served, because it would get the requests of the Ingress %s, "+
+	return problemf(reasonLimitExceeded, "not served, because it would get the requests of the "+
+		"Ingress %s, "+
 		"which restricts access and exceeds a limit", cause.GetName())
 }
 
@@ -283,7 +288,8 @@ func (t *table) addPassthrough(b *binding) {
 			continue
 		}
 		if _, ok := t.claim(slot{address: address{p, s.host}}, &match{}); ok {
-			t.addTCPRoute(b.GetNamespace()+"."+b.GetName()+"."+flow(p.number), p, []string{s.host}, b.rules.stream)
+			t.addTCPRoute(b.GetNamespace()+"."+b.GetName()+"."+flow(p.number), p, []string{s.host},
+				b.rules.stream)
 		}
 	}
 }
@@ -338,13 +344,15 @@ func (g *gateway) ingressClientAuth(t *table, p *port) (entries []mapping) {
 	// A host whose catch-all exceeds a limit must keep the rule of the wildcard that gets its requests.
 	isOmitted := func(host string) bool {
 		_, parent, _ := strings.Cut(host, ".")
-		return !hasRoutes[host] || protected["*."+parent] && len(t.slots[slot{address{p, host}, catchAll}]) == 0 &&
+		return !hasRoutes[host] || protected["*."+parent] &&
+			len(t.slots[slot{address{p, host}, catchAll}]) == 0 &&
 			host[0] != '*'
 	}
 
 	for _, rule := range g.ingress.ClientAuth {
 		maps.Copy(g.Files, rule.files)
-		for hosts := range slices.Chunk(slices.DeleteFunc(slices.Clone(rule.Hosts), isOmitted), maxHostsPerRoute) {
+		for hosts := range slices.Chunk(slices.DeleteFunc(slices.Clone(rule.Hosts), isOmitted),
+			maxHostsPerRoute) {
 			entry := mapping{"mode": "off", "listeners": []string{p.listenerName()}, "hosts": hosts}
 			maps.Copy(entry, rule.options)
 			entries = append(entries, entry)
@@ -353,7 +361,8 @@ func (g *gateway) ingressClientAuth(t *table, p *port) (entries []mapping) {
 	return entries
 }
 
-// IngressCertificatesOption is the TLS option, with the value "true", of listeners that serve [IngressCertificate]s.
+// IngressCertificatesOption is the TLS option, with the value "true", of listeners that serve
+// [IngressCertificate]s.
 const IngressCertificatesOption = "pyserve.io/ingress-certificates"
 
 // IngressCertificate adds a TLS Secret to the HTTPS listeners of a Gateway that have the option

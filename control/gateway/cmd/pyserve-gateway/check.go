@@ -54,9 +54,11 @@ The exit status is 1 if an Ingress is refused, and 2 if the check could not run.
 
 	f := cmd.Flags()
 	f.SortFlags = false
-	f.StringArrayVarP(&o.files, "filename", "f", nil, "read a `FILE`, a directory or - instead of the cluster; may be repeated")
+	f.StringArrayVarP(&o.files, "filename", "f", nil, "read a `FILE`, a directory or - instead of "+
+		"the cluster; may be repeated")
 	f.StringVarP(&o.output, "output", "o", "text", "text or json")
-	f.StringVar(&o.NginxConfig, "nginx-config", "", "ingress-nginx's ConfigMap as `NAMESPACE/NAME`, or none (default: the one that its pods use)")
+	f.StringVar(&o.NginxConfig, "nginx-config", "", "ingress-nginx's ConfigMap as "+
+		"`NAMESPACE/NAME`, or none (default: the one that its pods use)")
 	f.StringVar(&o.kubeconfig, "kubeconfig", "", "kubeconfig `FILE` (default: as for kubectl)")
 	f.StringVar(&o.context, "context", "", "kubeconfig context (default: the current one)")
 	return cmd
@@ -112,7 +114,8 @@ func (o *checkFlags) read(cmd *cobra.Command) (*check.Objects, error) {
 	config.QPS, config.Timeout = -1, time.Minute // requests are sequential
 
 	scheme := runtime.NewScheme()
-	err = errors.Join(corev1.AddToScheme(scheme), appsv1.AddToScheme(scheme), networkingv1.AddToScheme(scheme))
+	err = errors.Join(corev1.AddToScheme(scheme), appsv1.AddToScheme(scheme),
+		networkingv1.AddToScheme(scheme))
 	if err != nil {
 		return nil, err
 	}

@@ -98,7 +98,8 @@ Each flag has an environment variable, such as PYSERVE_LOG_LEVEL for --log-level
 	f.StringVar(&o.control, "control", "", "`HOST:PORT` of the controller's Service, to which nodes connect (required)")
 	f.StringVar(&o.parameters, "parameters", "", "`YAML` text with the nodes' image and other default parameters (required)")
 	f.BoolVar(&o.ingress, "ingress", false, "also serve Ingress objects")
-	f.StringVar(&o.ingressConfig, "ingress-config", "", "`YAML` text with the chart's values for compatibility with ingress-nginx")
+	f.StringVar(&o.ingressConfig, "ingress-config", "", "`YAML` text with the chart's values for "+
+		"compatibility with ingress-nginx")
 	f.StringVar(&o.listen, "listen", ":7400", "gRPC address for nodes and pyservectl")
 	f.StringVar(&o.admin, "admin", ":7401", "HTTP address for /healthz, /readyz and /metrics")
 	f.BoolVar(&o.pprof, "pprof", false, "serve Go's profiles on the admin address")
