@@ -111,10 +111,12 @@ func (r *run) checkController(c *controller) {
 	}
 
 	values := r.values(c)
-	r.report.Values = append(r.report.Values, values)
+	if c.podLabels != nil || r.installed == nil { // after a migration, PyServe's own values are the right ones
+		r.report.Values = append(r.report.Values, values)
+	}
 	r.noteStreams(c)
 
-	config := *values.Ingress
+	config := values.Ingress.Config
 	if r.installed != nil {
 		config = *r.installed
 		config.NginxConfig = cmp.Or(r.NginxConfig, config.NginxConfig, values.Ingress.NginxConfig)

@@ -89,7 +89,7 @@ func TestResults(t *testing.T) {
 	expectResults(t, report, "a=same b=differs c=refused d=refused e=same g=differs h=same")
 	expectText(t, text, "3 same, 2 with differences, 2 refused", "Not checked: 1 Ingress object",
 		"classes:\n  - nginx\n",
-		"externalNames: true", "nginxConfig: none", "type: ClusterIP", "default settings are assumed")
+		"externalNames: true", "lack ingress.nginxConfig", "type: ClusterIP", "default settings are assumed")
 }
 
 func TestInstallation(t *testing.T) {
@@ -136,6 +136,19 @@ nodes:
 	if string(got) != want {
 		t.Errorf("got the values\n%s\nwant\n%s", got, want)
 	}
+}
+
+func TestLoadBalancerThatTerminatesTLS(t *testing.T) {
+	_, text := runOn(t, deployment("edge", "--v=1")+`
+---
+apiVersion: v1
+kind: Service
+metadata:
+  namespace: edge
+  name: nginx
+  annotations: {example.com/ssl-cert: arn, example.com/ssl-ports: https}
+spec: {type: LoadBalancer, selector: {app: nginx}, ports: [{port: 443, targetPort: http}]}`)
+	expectText(t, text, "tlsOffloaded: true", "ssl-cert: arn", `ssl-ports: "443"`, "nginxConfig: none")
 }
 
 func TestValuesOmitUnknownClasses(t *testing.T) {

@@ -19,8 +19,11 @@ import (
 
 // Values are values of the Helm chart.
 type Values struct {
-	Ingress *ingress.Config `json:"ingress"`
-	Nodes   struct {
+	Ingress struct {
+		ingress.Config
+		TLSOffloaded bool `json:"tlsOffloaded,omitempty"`
+	} `json:"ingress"`
+	Nodes struct {
 		Service serviceValues `json:"service"`
 	} `json:"nodes"`
 }
@@ -34,7 +37,7 @@ type serviceValues struct {
 
 // values returns the values with which PyServe serves the controller's Ingresses like it.
 func (r *run) values(c *controller) *Values {
-	config := &ingress.Config{
+	config := ingress.Config{
 		Compatibility: ingress.Nginx, NginxConfig: r.configMapName(c),
 		SSLPassthrough:           c.isSet("enable-ssl-passthrough"),
 		WatchIngressWithoutClass: c.isSet("watch-ingress-without-class"),
@@ -56,12 +59,19 @@ func (r *run) values(c *controller) *Values {
 		}
 	}
 
-	v := &Values{Ingress: config}
-	v.Nodes.Service = r.serviceValues(c)
+	if namespace, name, ok := strings.Cut(config.DefaultSSLCertificate, "/"); ok &&
+		r.objects.lookup("Secret", namespace, name) == nil && !r.objects.incomplete {
+		r.notef("The Secret %s of --default-ssl-certificate does not exist, so both controllers use a "+
+			"self-signed certificate.", config.DefaultSSLCertificate)
+	}
+
+	v := &Values{}
+	v.Ingress.Config = config
+	r.addService(v, c)
 	return v
 }
 
-// configMapName returns the controller's ConfigMap as NAMESPACE/NAME, or "none".
+// configMapName returns the controller's ConfigMap as NAMESPACE/NAME, "none", or "" if it is unknown.
 func (r *run) configMapName(c *controller) string {
 	if name := cmp.Or(r.NginxConfig, c.flags["configmap"]); name != "" || c.podLabels != nil {
 		return cmp.Or(name, "none")
@@ -76,9 +86,9 @@ func (r *run) configMapName(c *controller) string {
 			return nameOf(found)
 		}
 	}
-	r.notef("The ConfigMap of ingress-nginx was not found, so its default settings are assumed. " +
-		"If it has others, such as a global login, name it with --nginx-config.")
-	return "none"
+	r.notef("The ConfigMap of ingress-nginx was not found, or may not be read, so its default settings are " +
+		"assumed, and the values lack ingress.nginxConfig. It may have a global login: name it with --nginx-config.")
+	return ""
 }
 
 func (r *run) usesExternalName(in *networkingv1.Ingress) bool {
@@ -106,6 +116,7 @@ var (
 	// limitAnnotation matches those that also decide who can connect, and how.
 	limitAnnotation = regexp.MustCompile(`(?i)^[^=]*(internal|private|scheme|source-ranges|prefix-lists|` +
 		`security-group|allow|firewall|subnet|pool|proxy-?protocol|load-balancer-type|target-type)`)
+	tlsAnnotation = regexp.MustCompile(`ssl|tls|cert|backend-protocol`)
 	// toolAnnotation matches those that do not configure a load balancer.
 	toolAnnotation = regexp.MustCompile(
 		`^(kubectl\.kubernetes\.io|meta\.helm\.sh|argocd\.argoproj\.io)/|allocated-from`)
@@ -148,13 +159,15 @@ func limitsOf(s *corev1.Service) (limits []string) {
 	return limits
 }
 
-// serviceValues returns the values for a Service that is no more public than the controller's.
-func (r *run) serviceValues(c *controller) serviceValues {
+// addService sets the values for a Service that is no more public than the controller's.
+func (r *run) addService(values *Values, c *controller) {
+	v := &values.Nodes.Service
 	services := r.services(c)
 	if len(services) == 0 {
 		r.notef("No Service of ingress-nginx was found. Before you change nodes.service.type, " +
 			"check whether its load balancer is internal or has source ranges.")
-		return serviceValues{Type: corev1.ServiceTypeClusterIP}
+		v.Type = corev1.ServiceTypeClusterIP
+		return
 	}
 	for _, s := range services {
 		if limits := limitsOf(s); limits != nil {
@@ -169,16 +182,24 @@ func (r *run) serviceValues(c *controller) serviceValues {
 		r.notef("ingress-nginx has %d Services, and PyServe has one. The values follow %s.",
 			len(services), nameOf(s))
 	}
-	v := serviceValues{
+	*v = serviceValues{
 		Type: cmp.Or(s.Spec.Type, corev1.ServiceTypeClusterIP), Annotations: map[string]string{},
 		LoadBalancerClass:        s.Spec.LoadBalancerClass,
 		LoadBalancerSourceRanges: s.Spec.LoadBalancerSourceRanges,
+	}
+
+	if values.Ingress.TLSOffloaded = slices.ContainsFunc(s.Spec.Ports, isOffloaded); values.Ingress.TLSOffloaded {
+		r.notef("The load balancer of the Service %s terminates TLS.", nameOf(s))
 	}
 
 	var omitted []string
 	for _, key := range slices.Sorted(maps.Keys(s.Annotations)) {
 		switch pair := key + "=" + s.Annotations[key]; {
 		case toolAnnotation.MatchString(key):
+		case values.Ingress.TLSOffloaded && tlsAnnotation.MatchString(key):
+			if v.Annotations[key] = s.Annotations[key]; strings.HasSuffix(key, "-ports") {
+				v.Annotations[key] = "443" // PyServe's ports have other names
+			}
 		case !strings.HasPrefix(key, "external-dns.") &&
 			(internalAnnotation.MatchString(pair) || limitAnnotation.MatchString(pair)):
 			v.Annotations[key] = s.Annotations[key]
@@ -191,7 +212,11 @@ func (r *run) serviceValues(c *controller) serviceValues {
 			"address or name. "+
 			"Copy those that you need: %s.", nameOf(s), strings.Join(omitted, ", "))
 	}
-	return v
+}
+
+// isOffloaded reports whether a port for HTTPS leads to the controller's port for HTTP.
+func isOffloaded(p corev1.ServicePort) bool {
+	return p.Port == 443 && slices.Contains([]string{"http", "80"}, p.TargetPort.String())
 }
 
 // noteStreams lists the ports that ingress-nginx forwards without an Ingress.

@@ -215,6 +215,7 @@ func TestPackagedChart(t *testing.T) {
 		"ingress.classes={nginx},ingress.nginxConfig=none,nodes.service.type=ClusterIP":    "requires ingress.compatibility",
 		"ingress.classes={nginx},ingress.compatibility=nginx,nodes.service.type=ClusterIP": "require ingress.nginxConfig",
 		"ingress.classes={nginx},ingress.compatibility=nginx,ingress.nginxConfig=none":     "require nodes.service.type",
+		"ingress.compatibility=nginx,image.tag=0.5.0,nodes.image.tag=0.4.0":                "remove nodes.image.tag",
 	} {
 		output, err := exec.Command("helm", "template", chart, "--set", value).CombinedOutput()
 		if err == nil || !strings.Contains(string(output), want) {

@@ -38,6 +38,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if get $ingress . }}{{ $_ := set $config . (get $ingress .) }}{{ end }}
 {{- end }}
 {{- if eq (toString $ingress.compatibility) "nginx" }}
+{{- $nodeTag := dig "image" "tag" "" .Values.nodes | toString }}
+{{- if and (hasPrefix "0.4." $nodeTag) (ne $nodeTag (include "pyserve.tag" .)) }}
+{{- fail "ingress.compatibility: nginx requires nodes of 0.5.0 or later: remove nodes.image.tag" }}
+{{- end }}
 {{- if or $config.classes $config.watchIngressWithoutClass }}
 {{- if not $config.nginxConfig }}
 {{- fail "ingress.classes and watchIngressWithoutClass require ingress.nginxConfig, because its settings may restrict access: set it to NAMESPACE/NAME of ingress-nginx's ConfigMap, or to none" }}
