@@ -260,9 +260,11 @@ func checkPolicy(options map[string]any, files map[string][]byte, namespace stri
 	if problems := teams.Check(&teams.Config{Resources: resources}, grant, &nodes); len(problems) > 0 {
 		return errors.New(problems[0].Message)
 	}
-	for key, address := range authURLs(resources.Routes[name].GetAuth()) {
+	auth := resources.Routes[name].GetAuth()
+	unverified := auth.GetForward().GetInsecureSkipVerify()
+	for key, address := range authURLs(auth) {
 		if address != "" { // at most one is set
-			if err := checkPolicyURL(address, namespace, service); err != nil {
+			if err := checkPolicyURL(address, unverified, namespace, service); err != nil {
 				return fmt.Errorf("%s: %w", key, err)
 			}
 		}
@@ -279,7 +281,8 @@ func authURLs(auth *resourcev1.Auth) map[string]string {
 
 // checkPolicyURL accepts a Service of the namespace, or an HTTPS server outside the cluster. Any name could resolve to
 // another namespace's pod, but that pod would lack a publicly trusted certificate for the name.
-func checkPolicyURL(address, namespace string, service func(name string) *corev1.Service) error {
+func checkPolicyURL(address string, unverified bool, namespace string,
+	service func(name string) *corev1.Service) error {
 	u, err := url.Parse(address)
 	if err != nil {
 		return errors.New("invalid URL")
@@ -294,6 +297,10 @@ func checkPolicyURL(address, namespace string, service func(name string) *corev1
 			return fmt.Errorf("the Service %s/%s is an ExternalName: use the server's https:// URL", namespace, name)
 		}
 		return nil
+	}
+	if unverified {
+		return fmt.Errorf("insecure_skip_verify requires a Service of this namespace, as in https://NAME.%s.svc:PORT",
+			namespace)
 	}
 	_, notIP := netip.ParseAddr(host)
 	if u.Scheme != "https" || notIP == nil || isLocal || strings.HasSuffix(host, ".svc") || !strings.Contains(host, ".") {

@@ -77,6 +77,7 @@ func TestPolicyOptionsMeanTheSameAsInAConfigFile(t *testing.T) {
 		"auth: {basic: {users_file: files/htpasswd, realm: no}}",
 		"auth: {api_key: {keys_file: files/keys, header: '', query: key}}",
 		`auth: {forward: {url: "http://login.shop.svc:4180/", response_headers: [X-User]}}`,
+		`auth: {forward: {url: "https://login.shop.svc/", insecure_skip_verify: true}}`,
 		`auth: {forward: {url: "http://Login.shop.svc.cluster.local./"}}`,
 		"auth: {jwt: {" + discovery + ", claims: {verified: true, level: 1.10, member: yes}}}",
 		"auth: {oidc: {" + discovery + ", client_id: 12345678901234567890123, client_secret_file: files/token}}",
@@ -171,6 +172,8 @@ func TestInvalidPolicies(t *testing.T) {
 		"auth: {forward: {url: 'http://alias.shop.svc/'}}":          "ExternalName",
 		"auth: {forward: {url: 'http://login.shop.svc:7410/'}}":     "reserved",
 		"auth: {forward: {url: 'https://login.example.com:07410'}}": "reserved",
+
+		"auth: {forward: {url: 'https://login.other/', insecure_skip_verify: true}}": "requires a Service",
 	} {
 		check(policyFile(text), want)
 	}
