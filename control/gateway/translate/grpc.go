@@ -8,10 +8,13 @@ import (
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 )
 
-// callsOnly returns a copy of a GRPCRoute's match that also requires the content type of gRPC or
+// aboveHTTP exceeds the specificity of every HTTP match.
+const aboveHTTP = 2 * specificityRadix * specificityRadix
+
+// callsOnly returns a copy of a GRPCRoute's match that also requires POST and the content type of gRPC or
 // gRPC-Web, and that outranks the HTTP matches of its path.
 func (c *compiler) callsOnly(m *match, spec gatewayv1.HTTPRouteMatch) *match {
-	const aboveHTTP = 2 * specificityRadix * specificityRadix
+	spec.Method = ptr.To(gatewayv1.HTTPMethodPost)
 	isContentType := func(h gatewayv1.HTTPHeaderMatch) bool {
 		return strings.EqualFold(string(h.Name), "content-type")
 	}
@@ -29,15 +32,26 @@ func (c *compiler) callsOnly(m *match, spec gatewayv1.HTTPRouteMatch) *match {
 	return calls
 }
 
-// httpPaths holds the paths that HTTP routes have on the hosts of GRPCRoutes.
-type httpPaths map[address]map[pathMatch]bool
+// belowHTTP returns a copy of a GRPCRoute's match that gets only the requests that no HTTP match takes.
+func belowHTTP(m match) *match {
+	m.isRemainder = true
+	m.specificity -= aboveHTTP
+	if m.isRegex() { // nodes try all routes with the same regex together
+		m.path, _ = anchor(m.path)
+		m.setPathKeys()
+	}
+	return &m
+}
+
+// httpPaths holds the paths that HTTP routes have on the hosts of GRPCRoutes, with their conditions.
+type httpPaths map[address]map[pathMatch][]string
 
 func (g *gateway) httpPaths() httpPaths {
 	paths := httpPaths{}
 	for _, b := range g.bindings {
 		if b.kind == kindGRPCRoute {
 			for _, s := range b.sites {
-				paths[address{s.listener.port, s.host}] = map[pathMatch]bool{}
+				paths[address{s.listener.port, s.host}] = map[pathMatch][]string{}
 			}
 		}
 	}
@@ -49,7 +63,7 @@ func (g *gateway) httpPaths() httpPaths {
 		for _, s := range b.sites {
 			if shared := paths[address{s.listener.port, s.host}]; shared != nil && b.kind == kindHTTPRoute {
 				for _, m := range b.rules.matches {
-					shared[m.pathMatch] = true
+					shared[m.pathMatch] = append(shared[m.pathMatch], m.conditions)
 				}
 			}
 		}
@@ -57,11 +71,21 @@ func (g *gateway) httpPaths() httpPaths {
 	return paths
 }
 
-// narrow restricts a GRPCRoute's match to gRPC calls if it would take an HTTP route's requests. Other
-// matches stay as they are, so that their policies also cover CORS preflights and the Connect protocol.
-func (p httpPaths) narrow(m *match, at address) *match {
-	if m.calls == nil || !p[at][m.pathMatch] && (!m.isRegex() || len(p[at]) == 0) {
-		return m
+// split divides a GRPCRoute's match that would take an HTTP route's requests. gRPC calls rank above the
+// HTTP matches and other requests below them, so that the rule's policies still cover CORS preflights
+// and the Connect protocol.
+func (p httpPaths) split(m *match, at address, hostHasRegexes bool) []*match {
+	paths := p[at]
+	asRegex := m.isRegex() || m.pathMatch == catchAll && hostHasRegexes
+	if m.calls == nil || paths[m.pathMatch] == nil && (!asRegex || len(paths) == 0) {
+		return []*match{m}
 	}
-	return m.calls
+
+	takesAll := func(path pathMatch) bool {
+		return slices.Contains(paths[path], "") || slices.Contains(paths[path], m.conditions)
+	}
+	if takesAll(m.pathMatch) || asRegex && takesAll(catchAll) {
+		return []*match{m.calls}
+	}
+	return []*match{m.calls, m.remainder}
 }

@@ -227,7 +227,7 @@ func (h *hostIndex) covering(path pathMatch, m *match) *match {
 	switch {
 	case m.rule.grpc:
 		return cmp.Or(find(true), find(false))
-	case path.kind == gatewayv1.PathMatchRegularExpression: // see [httpPaths.narrow]
+	case path.kind == gatewayv1.PathMatchRegularExpression: // see [httpPaths.split]
 		return find(false)
 	}
 	return cmp.Or(find(false), find(true))
@@ -261,11 +261,14 @@ func (h *hostIndex) lookup(path string, m *match) *match {
 func (h *hostIndex) checkHidden(m *match) finding {
 	isOther := func(by *match) bool { return by != nil && by.rule != m.rule && !(by.rule.ingress && m.rule.ingress) }
 	first := h.first[matchKey{m.pathMatch, m.conditions, m.rule.grpc}]
+	grpc := cmp.Or(h.first[matchKey{m.pathMatch, m.conditions, true}], h.first[matchKey{m.pathMatch, "", true}])
 	switch {
 	case m.fallback || m.rule.yields:
 		return finding{}
 	case isOther(first) && len(m.sampled().all) > 0:
 		return finding{m, first, m.sampled().all[0], "which has the same match and is older or listed first"}
+	case !m.rule.grpc && grpc != nil && grpc.rule.bypasses(m.rule) && len(m.sampled().all) > 0:
+		return finding{m, grpc, m.sampled().all[0], "if they have the method POST and a gRPC content type"}
 	case !m.isRegex() && m.pathMatch != catchAll:
 		return finding{}
 	}

@@ -24,7 +24,9 @@ type match struct {
 	regexSize   int
 	action      *action
 	rule        *ruleInfo
-	calls       *match   // for a GRPCRoute, the same match restricted to gRPC calls
+	calls       *match // for a GRPCRoute, the same match restricted to gRPC calls
+	remainder   *match // for a GRPCRoute, see [belowHTTP]
+	isRemainder bool
 	samples     *samples // see [match.sampled]
 
 	// These are set only for an Ingress. Variants have further conditions, and are tried first.
@@ -57,6 +59,9 @@ var catchAll = pathMatch{kind: gatewayv1.PathMatchPathPrefix, path: "/"}
 // keys returns the route keys that select requests. Nodes try regexes after all prefixes, so on a host with regexes,
 // the prefix "/" must be a regex too.
 func (m *match) keys(asRegex bool) string {
+	if asRegex && m.isRemainder { // see [belowHTTP]
+		return `, match: regex, path: "^(?:/)"` + m.conditions
+	}
 	if asRegex {
 		return `, match: regex, path: "^/"` + m.conditions
 	}

@@ -188,6 +188,7 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 		m.rule = info
 		if m.calls != nil {
 			m.calls.action = m.action
+			m.remainder = belowHTTP(*m)
 		}
 	}
 	c.ruleSet.matches = append(c.ruleSet.matches, matches...)

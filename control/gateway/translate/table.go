@@ -38,6 +38,8 @@ const (
 	httpSection   = iota
 	rankedSection // the regex routes of Ingresses
 	catchAllSection
+	remainderSection // the regexes of GRPCRoutes, for requests that are not gRPC calls
+	remainderCatchAllSection
 	sectionCount
 )
 
@@ -206,26 +208,9 @@ func (t *table) addMatch(m *match, sites []site) {
 	var variants []variant
 	for _, s := range sites {
 		at := address{s.listener.port, s.host}
-		m := t.httpPaths.narrow(m, at)
-		rank, ok := t.claim(slot{at, m.pathMatch}, m)
-		if !ok {
-			continue
+		for _, m := range t.httpPaths.split(m, at, t.regexHosts[at]) {
+			variants = t.claimVariant(variants, m, at)
 		}
-		key := variantKey{
-			match:    m,
-			redirect: m.action.redirect.keys(at.port), asRegex: m.pathMatch == catchAll && t.regexHosts[at], anyHost: s.host == "",
-		}
-		// With an order, it is not an error that another tenant's route hides this one.
-		if m.conditions != "" || key.asRegex || m.isRegex() || len(m.variants) > 0 {
-			key.order = 1 + rank - m.specificity*(maxMatchesPerPath+1)
-		}
-		i := slices.IndexFunc(variants, func(v variant) bool {
-			return v.variantKey == key && v.ports[0] == at.port && len(v.hosts) < maxHostsPerRoute
-		})
-		if i < 0 {
-			i, variants = len(variants), append(variants, variant{variantKey: key, ports: []*port{at.port}})
-		}
-		variants[i].hosts = append(variants[i].hosts, s.host)
 	}
 	for i := range variants {
 		v := &variants[i]
@@ -238,6 +223,30 @@ func (t *table) addMatch(m *match, sites []site) {
 			t.addVariant(v.match, v)
 		}
 	}
+}
+
+// claimVariant claims a match's slot at an address, and adds the address to the variants.
+func (t *table) claimVariant(variants []variant, m *match, at address) []variant {
+	rank, ok := t.claim(slot{at, m.pathMatch}, m)
+	if !ok {
+		return variants
+	}
+	key := variantKey{
+		match:    m,
+		redirect: m.action.redirect.keys(at.port), asRegex: m.pathMatch == catchAll && t.regexHosts[at], anyHost: at.host == "",
+	}
+	// With an order, it is not an error that another tenant's route hides this one.
+	if m.conditions != "" || key.asRegex || m.isRegex() || len(m.variants) > 0 || m.isRemainder {
+		key.order = 1 + rank - m.specificity*(maxMatchesPerPath+1)
+	}
+	i := slices.IndexFunc(variants, func(v variant) bool {
+		return v.variantKey == key && v.ports[0] == at.port && len(v.hosts) < maxHostsPerRoute
+	})
+	if i < 0 {
+		i, variants = len(variants), append(variants, variant{variantKey: key, ports: []*port{at.port}})
+	}
+	variants[i].hosts = append(variants[i].hosts, at.host)
+	return variants
 }
 
 func (t *table) addVariant(m *match, v *variant) {
@@ -257,8 +266,13 @@ func (t *table) addVariant(m *match, v *variant) {
 		section = catchAllSection
 		t.pending.cost[regexInstructions] += catchAllSize
 	}
-	if m.rank > 0 {
+	switch {
+	case m.rank > 0:
 		section = rankedSection
+	case m.isRemainder && v.asRegex:
+		section = remainderCatchAllSection
+	case m.isRemainder && m.isRegex():
+		section = remainderSection
 	}
 
 	keys := "name: " + strconv.Quote(t.uniqueName(m.name, maxNameBytes)) +
