@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 )
@@ -17,6 +18,8 @@ const (
 	concurrentReads = 32
 	// readTimeout is short, because all configs wait for the request.
 	readTimeout = 5 * time.Second
+	// maxReadFailures is the number of internal server errors after which an object counts as unreadable.
+	maxReadFailures = 3
 )
 
 // isReadOnDemand reports whether the caches hold only the metadata of a kind.
@@ -39,6 +42,8 @@ type contents struct {
 	caches caches
 	read   reader
 	loaded map[reference]content
+	// failures counts the errors since an object was last read, except those of an unavailable API server.
+	failures map[reference]int
 }
 
 // reader reads an object from the API server.
@@ -67,10 +72,19 @@ func (c *contents) lookup(r reference) (object client.Object, known bool) {
 	return loaded.object, known && (loaded.object != nil || loaded.isCurrent(cached))
 }
 
-// outdated returns the loaded objects that have changed.
+// isUnreadable reports whether reads of an object fail persistently.
+func (c *contents) isUnreadable(r reference) bool { return c.failures[r] >= maxReadFailures }
+
+// outdated returns the unreadable objects, and the loaded objects that have changed.
 func (c *contents) outdated() (all []reference) {
+	for r := range c.failures {
+		if c.isUnreadable(r) {
+			all = append(all, r)
+		}
+	}
 	for r, loaded := range c.loaded {
-		if stub := c.caches.lookup(r.kind, r.namespace, r.name); stub != nil && !loaded.isCurrent(stub) {
+		stub := c.caches.lookup(r.kind, r.namespace, r.name)
+		if stub != nil && !loaded.isCurrent(stub) && !c.isUnreadable(r) {
 			all = append(all, r)
 		}
 	}
@@ -79,7 +93,7 @@ func (c *contents) outdated() (all []reference) {
 
 // load reads objects from the API server. It returns the first error, and keeps those that it has read.
 func (c *contents) load(ctx context.Context, references []reference) error {
-	var mu sync.Mutex // guards c.loaded
+	var mu sync.Mutex // guards c.loaded and c.failures
 	var group errgroup.Group
 	group.SetLimit(concurrentReads)
 	ctx, cancel := context.WithCancel(ctx)
@@ -94,11 +108,19 @@ func (c *contents) load(ctx context.Context, references []reference) error {
 			if errors.Is(err, context.DeadlineExceeded) {
 				defer cancel() // the others would each wait as long
 			}
+
+			mu.Lock()
+			defer mu.Unlock()
+			switch {
+			case apierrors.IsForbidden(err):
+				c.failures[r] = maxReadFailures
+			case apierrors.IsInternalError(err):
+				c.failures[r]++
+			}
 			if err != nil {
 				return fmt.Errorf("read %s %s/%s: %w", r.kind, r.namespace, r.name, err)
 			}
-			mu.Lock()
-			defer mu.Unlock()
+			delete(c.failures, r)
 			c.loaded[r] = content{object, stub.GetResourceVersion()}
 			return nil
 		})

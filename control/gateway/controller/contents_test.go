@@ -16,6 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
+	"github.com/pyserve/pyserve/control/gateway/ingress"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
@@ -140,6 +141,49 @@ func TestUnreadableSecretIsNotMissing(t *testing.T) {
 	c.expect(first, "tls")
 	c.outage = nil
 	c.expect(renewed, "tls")
+}
+
+func TestUnreadableNewSecretDoesNotDelayOtherChanges(t *testing.T) {
+	for _, failure := range []error{
+		apierrors.NewForbidden(schema.GroupResource{}, "tls", errors.New("denied")),
+		apierrors.NewInternalError(errors.New("cannot decrypt")),
+	} {
+		c := newSecretCluster(t)
+		c.expect("")
+		created := c.putSecret("tls")
+		c.outage = failure
+		leader := translatorOf(t, c.cached, c.read)
+		for range maxReadFailures {
+			c.translator.translate(t.Context())
+			if s, _ := leader.translate(t.Context()); s != nil {
+				t.Fatalf("%v: a new leader treats the Secret as missing", failure)
+			}
+		}
+		c.expect("", "tls")
+
+		c.outage = nil
+		c.expect(created, "tls")
+		c.putSecret("tls")
+		c.outage = failure
+		for range maxReadFailures + 1 {
+			c.expect(created, "tls")
+		}
+	}
+}
+
+func TestUnreadableNginxSettingsAreMissing(t *testing.T) {
+	c := newSecretCluster(t)
+	put(t, c.cached, `{kind: ConfigMap, metadata: {name: nginx}}`)
+	c.translator.ingresses.Config = ingress.Config{Compatibility: ingress.Nginx, NginxConfig: "ns/nginx"}
+	c.outage = apierrors.NewForbidden(schema.GroupResource{}, "nginx", errors.New("denied"))
+
+	s, err := c.translator.translate(t.Context())
+	if s == nil || !errors.Is(err, c.outage) {
+		t.Fatalf("got the snapshot %v and the error %v, want both", s, err)
+	}
+	if settings, used := s.references[reference{"ConfigMap", "ns", "nginx"}]; !used || settings != nil {
+		t.Errorf("settings = %v, used = %v, want a missing object", settings, used)
+	}
 }
 
 func TestSecretDeletedBeforeItIsReadIsMissing(t *testing.T) {

@@ -1,9 +1,11 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -53,6 +55,8 @@ type translator struct {
 	gateways  translate.Translator
 	ingresses ingress.Converter
 	routes    map[types.UID]client.Object // the Ingresses and routes of the last translation
+	// hasSnapshot is false while the nodes may serve a previous leader's configs, whose references are unknown.
+	hasSnapshot bool
 
 	// These describe the lookups of the current attempt.
 	references map[reference]client.Object
@@ -60,25 +64,50 @@ type translator struct {
 }
 
 func newTranslator(c caches, defaults *provision.Parameters, read reader) *translator {
-	return &translator{caches: c, defaults: defaults, contents: contents{c, read, map[reference]content{}}}
+	return &translator{
+		caches: c, defaults: defaults, contents: contents{c, read, map[reference]content{}, map[reference]int{}},
+	}
 }
 
 // translate computes a snapshot, and loads the objects that it needs. After an error, the snapshot
-// has the previous version of an object, or is nil if there is no such version.
+// has the previous version of an object, or treats it as missing (see [translator.resolve]), or is nil.
 func (t *translator) translate(ctx context.Context) (*snapshot, error) {
 	// All attempts use the same routes, so that a stream of new ones cannot postpone the result.
 	objects, ingresses := t.listObjects()
-	outdatedErr := t.contents.load(ctx, t.contents.outdated())
+	readErr := t.contents.load(ctx, t.contents.outdated())
 	for {
 		t.references, t.unloaded = make(map[reference]client.Object, len(t.references)), nil
 		if s := t.attempt(objects, ingresses); len(t.unloaded) == 0 {
 			maps.DeleteFunc(t.contents.loaded, func(r reference, _ content) bool { return !s.uses(r) })
-			return s, outdatedErr
+			maps.DeleteFunc(t.contents.failures, func(r reference, _ int) bool { return !s.uses(r) })
+			t.hasSnapshot = true
+			return s, readErr
 		}
-		if err := t.contents.load(ctx, t.unloaded); err != nil {
+
+		err := t.contents.load(ctx, t.unloaded)
+		if err != nil && slices.ContainsFunc(t.unloaded, t.isUnknown) {
 			return nil, err
 		}
+		readErr = cmp.Or(readErr, err)
 	}
+}
+
+// resolve is like [contents.lookup], but treats an unreadable object as missing if that causes no outage:
+// no served config has its content, or it holds the settings of ingress-nginx, of which there is a copy.
+func (t *translator) resolve(r reference) (object client.Object, known bool) {
+	object, known = t.contents.lookup(r)
+	if !t.contents.isUnreadable(r) {
+		return object, known
+	}
+	if r.kind == "ConfigMap" && r.namespace+"/"+r.name == t.ingresses.Config.NginxConfig {
+		return nil, true
+	}
+	return object, known || t.hasSnapshot
+}
+
+func (t *translator) isUnknown(r reference) bool {
+	_, known := t.resolve(r)
+	return !known
 }
 
 // lookup returns a Service, Secret, ConfigMap or Namespace, or nil, and records the reference. It
@@ -88,7 +117,7 @@ func (t *translator) lookup(kind, namespace, name string) metav1.Object {
 	object, repeated := t.references[r]
 	if !repeated {
 		var known bool
-		object, known = t.contents.lookup(r)
+		object, known = t.resolve(r)
 		t.references[r] = object
 		if !known {
 			t.unloaded = append(t.unloaded, r)

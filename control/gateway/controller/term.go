@@ -189,7 +189,7 @@ func (t *term) translateChanges(ctx context.Context) {
 			continue
 		}
 		if ctx.Err() == nil {
-			t.options.Logger.Warn("a change waits for an object that cannot be read; retrying", "error", err)
+			t.options.Logger.Warn("cannot read an object; retrying", "error", err)
 		}
 		retry = backoff.Next(retry, firstRetry, maxRetry)
 		if !t.changed.wait(ctx, retry) {
