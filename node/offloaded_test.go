@@ -8,6 +8,10 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 func TestOffloadedListenerCountsAsHTTPS(t *testing.T) {
@@ -67,5 +71,32 @@ func TestOffloadedListenerDoesNotRedirectToHTTPS(t *testing.T) {
 		if response.StatusCode != want {
 			t.Errorf("%s: status %d, want %d", listener, response.StatusCode, want)
 		}
+	}
+}
+
+func TestReplayDoesNotRedirectHTTPSRequests(t *testing.T) {
+	const text = `server:
+  listeners: [{name: offloaded, port: 443, default: true, tls_offloaded: true}]
+  reverse_proxy: [{respond: {status: %d}, https: {redirect: true}}]`
+	n := newTCPNode(t, Options{})
+	n.applyf(text, http.StatusOK)
+	conn := n.dial("offloaded")
+	io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\n")
+	io.Copy(io.Discard, conn)
+
+	resources, _ := config.Parse(fmt.Appendf(nil, text, http.StatusGone), nil)
+	next, err := bundle.Encode(resources)
+	if err != nil {
+		t.Fatal(err)
+	}
+	g, err := n.Prepare(release(2), next)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Discard(g)
+
+	moved := n.Execute(&fleetv1.NodeCommand{Replay: release(2)}).GetReplay().GetMoved()
+	if len(moved) != 1 || moved[0].GetEffect() != fleetv1.ReplayEffect_REPLAY_EFFECT_RESPONDED {
+		t.Errorf("moved = %v, want one request with another response", moved)
 	}
 }

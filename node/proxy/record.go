@@ -246,7 +246,7 @@ func (rec *recorder) key() recentrequests.Key {
 	r := &rec.req.Request
 	k := recentrequests.Key{
 		Listener: []byte(rec.req.table.Listener), Method: r.MethodName(), Announced: cors.Announced(r),
-		Host: rec.req.ctx.Target.Host, Path: rec.req.ctx.Target.Path, Encrypted: rec.req.forwardedHTTPS(),
+		Host: rec.req.ctx.Target.Host, Path: rec.req.ctx.Target.Path, Encrypted: rec.req.client.HTTPS(),
 	}
 	if rec.req.table.Sampled.Clients {
 		k.Client = rec.req.client.RealIP.AsSlice()

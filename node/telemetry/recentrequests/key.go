@@ -28,7 +28,7 @@ type Key struct {
 	Announced []byte
 	// Host and Path are normalized for route matching.
 	Host, Path []byte
-	// Encrypted means that a trusted proxy received the request over https.
+	// Encrypted means that the client used TLS, to the node or to a proxy in front of it.
 	Encrypted bool
 	// Client is the client's address, or nil if no route matches on it.
 	Client []byte
