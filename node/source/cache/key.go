@@ -91,6 +91,7 @@ func (rt *Route) appendOrigin(out []byte, c *filter.Context, part int) []byte {
 	out = append(append(out, c.Request.Authority()...), 0)
 	out = append(append(out, c.Client.Host...), 0)
 	out = append(append(out, c.Client.Scheme...), 0)
+	out = append(strconv.AppendUint(out, uint64(c.Client.Port(c.Request)), 10), 0) // routes may send {port}
 	out = append(strconv.AppendInt(out, int64(part), 10), 0)
 	out = append(append(out, c.Target.Rewritten...), 0)
 	out = append(rt.appendQuery(out, c.Target.Query, c.Target.Query != nil), 0)

@@ -78,6 +78,10 @@ func TestSharing(t *testing.T) {
 		{"host", fresh, "/|Host: a", "/|Host: b", nil, false},
 		{"port", fresh, "/|Host: a:1", "/|Host: a", nil, false},
 		{"forwarded scheme", fresh, "/|X-Forwarded-Proto: https", "/", trusted, false},
+		{"port variable", fresh, "/|X-Forwarded-Proto: http", "/", func(s *Site, o *Settings) {
+			trusted(s, o)
+			edits(&resourcev1.FieldEdits{Set: []*resourcev1.Field{{Name: "X-Port", Value: "{port}"}}})(s, o)
+		}, false},
 		{"forwarded host", fresh, "/|X-Forwarded-Host: a", "/", trusted, false},
 		{"forwarded user", fresh, "/|X-Forwarded-User: a", "/|X-Forwarded-User: b", trusted, false},
 		{"untrusted forwarded host", fresh, "/|X-Forwarded-Host: a", "/", nil, true},
