@@ -185,7 +185,9 @@ func (u *update) checkEndpoints() {
 			check(b, b)
 		}
 		for _, e := range b.GetEndpoints() {
-			check(b, e)
+			if !e.GetPending() { // it gets no requests
+				check(b, e)
+			}
 		}
 	}
 	for _, f := range all {

@@ -320,6 +320,18 @@ func TestDeadEndpointBeforeItsHealthCheckFails(t *testing.T) {
 	}
 }
 
+func TestPendingEndpointIsNotAProblem(t *testing.T) {
+	findings := new(Monitor).Update(&State{Backends: []*operatorv1.BackendSummary{{
+		Route: "a", Address: "service:x", State: "healthy", Weight: 1,
+		Endpoints: []*operatorv1.EndpointSummary{
+			{Address: "pending:1", State: "unhealthy", Pending: true}, {Address: "ready:1", State: "unhealthy"},
+		},
+	}}})
+	if len(findings) != 1 || findings[0].GetSubject() != "ready:1" {
+		t.Errorf("got %v, want only a finding for ready:1", findings)
+	}
+}
+
 func TestEarlierIncidentDoesNotHideTheNext(t *testing.T) {
 	for want, broken := range map[string]load{
 		"notice client_errors shop": {refused: 20, p95: 1}, "notice latency shop": {ok: 20, p95: 3500},

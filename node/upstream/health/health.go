@@ -216,6 +216,8 @@ func (p *Prober) logVerdict(b *upstream.Backend, before, v upstream.Verdict, bas
 	switch {
 	case v.State == before.State:
 		p.logger.Debug("backend is unhealthy for a different reason", append(about, "reason", v.Reason)...)
+	case v.State == upstream.Unhealthy && b.IsUnready():
+		p.logger.Debug("unready endpoint is unhealthy", append(about, "reason", v.Reason)...)
 	case v.State == upstream.Unhealthy:
 		p.logger.Warn("backend is unhealthy", append(about, "reason", v.Reason, "by", basis.String())...)
 	case isEndpoint && before.State == upstream.Unknown: // endpoint churn is routine

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
@@ -51,6 +52,36 @@ func TestBackendThatReturnsNeedsOneIntervalAndAConfirmation(t *testing.T) {
 		b := failingFor(t, w, 10*time.Minute)
 		w.set(nil, 0)
 		healthyWithin(t, b, 5*time.Second+2*firstRecheck)
+	})
+}
+
+func TestEndpointThatWasUnreadyNeedsOneSuccess(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		const key, address = "consul:api", "10.0.0.0:1"
+		w := newFakeNetwork(middle)
+		defer w.close()
+		w.hosts = []string{"a"}
+		check := tcpCheck()
+		check.HealthyThreshold = 100
+		w.registry.SetEndpoints(key, []model.Endpoint{{Address: address}})
+		b, err := w.registry.Acquire(upstream.Spec{
+			Host: "api", Discovery: &upstream.Discovery{Address: key, Key: key}, Check: check,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		healthyWithin(t, b.EndpointAt(address), 2*time.Second)
+
+		w.registry.SetEndpoints(key, []model.Endpoint{{Address: address, State: model.EndpointPending}})
+		w.set(syscall.ECONNREFUSED, 0)
+		wait(time.Minute)
+		if s := b.EndpointAt(address).Verdict().State; s != upstream.Unhealthy {
+			t.Fatalf("%v after a minute without success", s)
+		}
+
+		w.registry.SetEndpoints(key, []model.Endpoint{{Address: address}})
+		w.set(nil, 0)
+		healthyWithin(t, b.EndpointAt(address), 6*time.Second)
 	})
 }
 

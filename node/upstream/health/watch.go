@@ -202,6 +202,9 @@ func (t *watchLoop) probe(ctx context.Context, p *Prober) bool {
 	}
 	if regular && !local {
 		t.thresholds.observe(reason, now)
+		if t.thresholds.verdict.State == upstream.Unhealthy && t.backend.IsUnready() {
+			t.wasHealthy, t.thresholds.wasHealthy = false, false // it returns like a new endpoint
+		}
 		t.hasResult = true
 		p.recordResult(t.watch, reason == "")
 		t.scheduleRecheck(p, reason == "", now)
