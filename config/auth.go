@@ -222,7 +222,7 @@ var forwardAuthSection = section[authDecoder, resourcev1.ForwardAuth]{
 			Doc:  "where the service's 401 is redirected, with the original URL in the parameter `rd`",
 			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) { s.LoginUrl = r.loginURL(v) }},
 		{Name: "relay", Since: 5, Form: "true or false", Default: "true",
-			Doc: "with false, the client gets only the status 401, with `WWW-Authenticate`, or 403; " +
+			Doc: "with false, the client gets only cookies and the status 401, with `WWW-Authenticate`, or 403; " +
 				"any other rejection or failure is a 500",
 			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) {
 				if relay, ok := r.Bool(v); ok && !relay {

@@ -74,7 +74,11 @@ func TestForwardAuthWithoutRelay(t *testing.T) {
 	apply := withForwardAuth(t, n, b, "")
 	apply("url: 'http://127.0.0.1:%d/', relay: false", startBackend(t, statusService))
 	for sent, want := range map[string]string{"401": "401", "403": "403", "302": "500", "404": "500", "429": "500", "503": "500"} {
-		exchange{"GET /|X-Status: " + sent, want, []string{"-service page", "-X-Service: 1", "-Set-Cookie: a=1"}}.check(t, n, b)
+		cookies := []string{"Set-Cookie: a=1", "Set-Cookie: b=2"}
+		if want == "500" {
+			cookies = []string{"-Set-Cookie: a=1"}
+		}
+		exchange{"GET /|X-Status: " + sent, want, append(cookies, "-service page", "-X-Service: 1")}.check(t, n, b)
 	}
 	exchange{"GET /", "401", []string{"WWW-Authenticate: Bearer"}}.check(t, n, b)
 	exchange{"GET /|X-Status: 204", "200", nil}.check(t, n, b)

@@ -69,6 +69,8 @@ type Refusal struct {
 	Err     error
 	// Challenge is the WWW-Authenticate value of a 401 or 403, or empty.
 	Challenge string
+	// Cookies are the Set-Cookie values to add to the proxy's error response.
+	Cookies []string
 	// Response, if non-nil, replaces the proxy's error response.
 	Response *Response
 }

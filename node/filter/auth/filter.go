@@ -109,19 +109,24 @@ func (refusal *Refusal) respond(c *filter.Context) *filter.Response {
 	if refusal.Challenge != "" {
 		r.Header.Add("WWW-Authenticate", refusal.Challenge)
 	}
+	addCookies(r, refusal.Cookies)
 	return r
 }
 
 // FilterResponse adds the authentication service's cookies and, if there are any, marks the response private so
 // that shared caches do not store it.
 func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
-	for _, cookie := range filter.State[requestState](c).cookies {
+	addCookies(r, filter.State[requestState](c).cookies)
+	return nil
+}
+
+func addCookies(r *filter.Response, cookies []string) {
+	for _, cookie := range cookies {
 		if http1.CheckValue(cookie) == nil {
 			r.Header.Add("Set-Cookie", cookie)
 			r.Private = true
 		}
 	}
-	return nil
 }
 
 // SkipReason implements [filter.Explainer].

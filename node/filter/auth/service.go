@@ -128,9 +128,11 @@ func (f *forwardAuth) refusal(r *Request, response *http.Response, body []byte) 
 	case status == http.StatusUnauthorized && f.login != nil:
 		return f.redirectToLogin(r, response.Header)
 	case status == http.StatusUnauthorized && !f.relay:
-		return unauthorized(loginRequired, strings.Join(response.Header.Values("WWW-Authenticate"), ", "), rejected)
+		refusal := unauthorized(loginRequired, strings.Join(response.Header.Values("WWW-Authenticate"), ", "), rejected)
+		refusal.Cookies = response.Header["Set-Cookie"]
+		return refusal
 	case status == http.StatusForbidden && !f.relay:
-		return &Refusal{Status: status, Message: "Access is denied.", Err: rejected}
+		return &Refusal{Status: status, Message: "Access is denied.", Err: rejected, Cookies: response.Header["Set-Cookie"]}
 	case !f.relay || status < 300 || status > 599:
 		return serviceFailure(fmt.Errorf("unexpected status %d", status))
 	case len(body) > maxServiceBody:
