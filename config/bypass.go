@@ -104,7 +104,8 @@ func (s *routeSet) warnForgedClients(main *resourcev1.Listener) {
 		switch {
 		case everyone >= 0 && (clients.IsSet() || g.ip.Value != nil):
 			s.r.Warnf(cmp.Or(clients.At, g.ip.At), "any client can choose its address with %s, "+
-				"because trusted_proxies has %s: list only your proxies there", header, trustedProxies[everyone])
+				"because trusted_proxies has %s: list only your proxies there", header,
+				trustedProxies[everyone])
 			return // one change fixes all routes
 		case clients.IsSet() && clients.Value.set.Overlaps(trusted):
 			s.r.Warnf(clients.At, "includes an address of trusted_proxies, so every request that this proxy "+

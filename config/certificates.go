@@ -49,8 +49,8 @@ var certificateSection = section[sslDecoder, certificateFiles]{
 	},
 }
 
-// MaxCertificateHosts limits the hosts of an item of ssl.certificates. It exceeds the limit of a route, because a
-// connection serves only the hosts of one item.
+// MaxCertificateHosts limits the hosts of an item of ssl.certificates. It exceeds the limit of a
+// route, because a connection serves only the hosts of one item.
 const MaxCertificateHosts = 20_000
 
 func (r sslDecoder) certificateHosts(v value) ([]string, bool) {

@@ -276,8 +276,8 @@ func (e *fieldEdits) templateCheck(name string) func(model.Template) error {
 	return nil
 }
 
-// checkHostTemplate rejects variables other than {host} and {port}, so that clients cannot control Host through the path
-// or query.
+// checkHostTemplate rejects variables other than {host} and {port}, so that clients cannot control
+// Host through the path or query.
 func checkHostTemplate(t model.Template) error {
 	if len(t) == 0 {
 		return errors.New("missing value: expected the host to send to the backend")

@@ -257,7 +257,9 @@ func (e *entry) addPathCondition() {
 	e.headers.Value = append(e.headers.Value, &resourcev1.FieldMatch{
 		Name: model.PathCondition, Condition: &resourcev1.FieldMatch_Regex{Regex: e.pathRegex.Value},
 	})
-	slices.SortFunc(e.headers.Value, func(a, b *resourcev1.FieldMatch) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(e.headers.Value, func(a, b *resourcev1.FieldMatch) int {
+		return cmp.Compare(a.Name, b.Name)
+	})
 }
 
 func (e *entry) conditions() model.Conditions {

@@ -106,7 +106,8 @@ func (c *compiler) buildPools() removedPools {
 	kept := make([]bool, c.previous.section(model.KindPool).Len())
 	for i, at := range section.Unchanged(c.previous.section(model.KindPool)) {
 		c.pace.Step()
-		if at < 0 || c.previous.noLocal != c.g.noLocal || c.previous.pools[at].tcp != c.tcpNames[section.At(i).Name] {
+		if at < 0 || c.previous.noLocal != c.g.noLocal ||
+			c.previous.pools[at].tcp != c.tcpNames[section.At(i).Name] {
 			c.addPool(section.At(i))
 			continue
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// Update returns the same bundle as Encode(next), given that b is the encoding of previous. It encodes only the
-// messages that next does not share with previous.
+// Update returns the same bundle as Encode(next), given that b is the encoding of previous. It
+// encodes only the messages that next does not share with previous.
 func (b *Bundle) Update(previous, next *model.Resources) (*Bundle, error) {
 	changed := *next
 	changed.Certificates = withoutShared(next.Certificates, previous.Certificates)

@@ -29,8 +29,8 @@ var (
 	errExpensive   = errors.New("hash cost too high: use a lower cost, such as htpasswd -B -C 10")
 )
 
-// parseHash returns a function that verifies passwords against hash. weak names the algorithm if it is weak but
-// supported. Errors never contain the hash.
+// parseHash returns a function that verifies passwords against hash. weak names the algorithm if it
+// is weak but supported. Errors never contain the hash.
 func parseHash(hash string) (matches func(password string) bool, weak string, err error) {
 	kind := ""
 	if parts := strings.SplitN(hash, "$", 3); len(parts) == 3 && parts[0] == "" {

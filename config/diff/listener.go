@@ -30,7 +30,8 @@ func listenerDetails(a, b *resourcev1.Listener) []string {
 		detailUnless(false, first, "tcp", a.GetTcp(), b.GetTcp()),
 		detailUnless("off", first, "ssl", onOff(a), onOff(b)),
 		listenerTLSDetails(first, a, b),
-		detailUnless(false, first, "tls_offloaded", a.GetAdditional().GetTlsOffloaded(), b.GetAdditional().GetTlsOffloaded()),
+		detailUnless(false, first, "tls_offloaded", a.GetAdditional().GetTlsOffloaded(),
+			b.GetAdditional().GetTlsOffloaded()),
 		detailUnless(false, first, "http3", a.GetHttp3(), b.GetHttp3()),
 		detailUnless(false, first, "proxy_protocol", a.GetProxyProtocol(), b.GetProxyProtocol()),
 		detailUnless(true, first, "request_sample", !a.GetNoRequestSample(), !b.GetNoRequestSample()),
@@ -105,7 +106,8 @@ func listenerTLSDetails(first bool, a, b *resourcev1.Listener) []string {
 		detailUnless("none", first, "ssl: client_auth: subject_header", header(a), header(b)))
 	before, after := optionalClientAuth(a.GetClientAuth()), optionalClientAuth(b.GetClientAuth())
 	for i, s := range after {
-		details = append(details, detailUnless("none", first, "ssl: client_auth: "+s.key, before[i].value, s.value)...)
+		details = append(details, detailUnless("none", first, "ssl: client_auth: "+s.key,
+			before[i].value, s.value)...)
 	}
 	if !first && !bytes.Equal(a.GetClientAuth().GetCaPem(), b.GetClientAuth().GetCaPem()) {
 		details = append(details, "ssl: client_auth: ca_file changed")

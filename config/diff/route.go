@@ -209,7 +209,8 @@ func timeoutDetails[T interface {
 func routeTexts(r *resourcev1.Route) []model.SentText {
 	texts := model.SentTexts(r)
 	for _, f := range r.GetAuth().GetForward().GetHeaders() {
-		texts = append(texts, model.SentText{Key: "auth: forward headers " + f.Name, Text: &f.Value, Field: f.Name})
+		texts = append(texts, model.SentText{Key: "auth: forward headers " + f.Name, Text: &f.Value,
+			Field: f.Name})
 	}
 	return texts
 }

@@ -131,7 +131,8 @@ func (f *finder) follow(r *resourcev1.Route, at request) (_ request, ok bool) {
 		}
 	}
 	if schemeOf(f.listeners[at.listener]) == "http" {
-		if next, _ := f.Lookup(at.listener, at.host, at.path); f.config.Routes[next].GetHttps().GetRedirect() != 0 {
+		next, _ := f.Lookup(at.listener, at.host, at.path)
+		if f.config.Routes[next].GetHttps().GetRedirect() != 0 {
 			at.listener = f.listenerOf(&url.URL{Scheme: "https"})
 		}
 	}

@@ -35,7 +35,8 @@ type LeafInfo struct {
 // NewLeafInfo returns the LeafInfo of a certificate.
 func NewLeafInfo(leaf *x509.Certificate) LeafInfo {
 	info := LeafInfo{
-		names: CertificateNames(leaf), issuer: issuerOf(leaf), serial: hex.EncodeToString(leaf.SerialNumber.Bytes()),
+		names: CertificateNames(leaf), issuer: issuerOf(leaf),
+		serial:    hex.EncodeToString(leaf.SerialNumber.Bytes()),
 		notBefore: leaf.NotBefore, notAfter: leaf.NotAfter,
 	}
 	for _, ip := range leaf.IPAddresses {
@@ -139,6 +140,8 @@ func issuerOf(leaf *x509.Certificate) string {
 
 // CertificateHeaders returns the names of the request headers that describe a client's certificate.
 func CertificateHeaders(c *resourcev1.ClientAuth) []string {
-	names := []string{c.GetSubjectHeader(), c.GetIssuerHeader(), c.GetVerifyHeader(), c.GetCertificateHeader()}
+	names := []string{
+		c.GetSubjectHeader(), c.GetIssuerHeader(), c.GetVerifyHeader(), c.GetCertificateHeader(),
+	}
 	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
 }

@@ -38,7 +38,8 @@ const (
 	VariableHeader
 )
 
-// VariableNames lists the variables that response bodies expand too. It lacks {port}, which is literal text there.
+// VariableNames lists the variables that response bodies expand too. It lacks {port}, which is
+// literal text there.
 var VariableNames = map[string]Variable{
 	"path": VariablePath, "host": VariableHost, "query": VariableQuery, "client_ip": VariableClientIP,
 	"scheme": VariableScheme, "method": VariableMethod, "request_id": VariableRequestID,
@@ -131,7 +132,8 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 	case headerVariable.MatchString(name):
 		return TemplatePart{Variable: VariableHeader, Header: strings.ToLower(name[len("header:"):])}, nil
 	case strings.HasPrefix(name, "header:"):
-		return TemplatePart{}, errors.New("invalid header name: expected a variable such as {header:User-Agent}")
+		return TemplatePart{}, errors.New("invalid header name: expected a variable such as " +
+			"{header:User-Agent}")
 	}
 	if strings.Trim(name, "0123456789") == "" && name != "" {
 		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: "+

@@ -44,7 +44,8 @@ func (r *Router) Lookup(listener, host, path string) (route string, certain bool
 	for _, rule := range r.listeners[listener].candidates(matching) {
 		c := model.ConditionsOf(rule.Route)
 		pathRegex, headers := model.CutPathRegex(c.Headers)
-		if len(c.Methods) > 0 && !slices.Contains(c.Methods, http.MethodGet) || !r.Regexp(pathRegex).MatchString(path) ||
+		if len(c.Methods) > 0 && !slices.Contains(c.Methods, http.MethodGet) ||
+			!r.Regexp(pathRegex).MatchString(path) ||
 			rule.GetMatch() == matchRegex && !r.Regexp(rule.GetPath()).MatchString(path) {
 			continue
 		}

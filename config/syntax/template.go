@@ -27,8 +27,8 @@ type TemplateUse struct {
 	Groups []string
 }
 
-// CheckTemplates validates the templates of a route whose path regex has the given capture groups. It reports
-// whether they use {port} or {header:NAME}, which older releases lack.
+// CheckTemplates validates the templates of a route whose path regex has the given capture groups.
+// It reports whether they use {port} or {header:NAME}, which older releases lack.
 func (r *Reader) CheckTemplates(uses []TemplateUse, groups []string) (requestVariables bool) {
 	slices.SortStableFunc(uses, func(a, b TemplateUse) int { return cmp.Compare(a.At.Line, b.At.Line) })
 	for _, use := range uses {

@@ -69,7 +69,8 @@ func (r *Revisions) List(limit int) []*operatorv1.RevisionSummary {
 		out = append(out, &operatorv1.RevisionSummary{
 			Revision: revision.Number, Digest: revision.Digest.String(), Parent: revision.Parent,
 			Author: revision.Author, Message: visible.Text(revision.Message), Created: timestamppb.New(revision.Created),
-			Active: revision.Active, Whole: revision.Release != nil && r.hasDocument(revision.Number), Team: revision.Team,
+			Active: revision.Active, Team: revision.Team,
+			Whole: revision.Release != nil && r.hasDocument(revision.Number),
 		})
 	}
 	return out

@@ -222,7 +222,8 @@ func (c *Inventory) leavesOf(section bundle.Section) []*fileLeaf {
 			continue // written by a newer version
 		}
 		if leaf := model.ParseLeaf(m.GetChainPem()); leaf != nil {
-			leaves = append(leaves, &fileLeaf{model.NewLeafInfo(leaf), section.Sum(i), sha256.Sum256(leaf.Raw)})
+			leaves = append(leaves, &fileLeaf{model.NewLeafInfo(leaf), section.Sum(i),
+				sha256.Sum256(leaf.Raw)})
 		}
 	}
 	return leaves

@@ -27,7 +27,8 @@ type Rule struct {
 	// SubjectHeader carries the subject of the client's certificate. It is empty if the mode is off or
 	// unverified.
 	SubjectHeader string
-	// IssuerHeader, VerifyHeader and CertificateHeader are the optional headers. They are empty if the mode is off.
+	// IssuerHeader, VerifyHeader and CertificateHeader are the optional headers. They are empty if
+	// the mode is off.
 	IssuerHeader, VerifyHeader, CertificateHeader string
 
 	maxIssuers int // intermediate CAs plus the trusted CA; 0 means no limit
@@ -174,7 +175,8 @@ type Handshake struct {
 	Chains     [][]*x509.Certificate
 	// Issuer is the issuer of the verified client certificate, or nil.
 	Issuer []byte
-	// Certificate returns the client's certificate, verified or not, as percent-encoded PEM. It is nil without one.
+	// Certificate returns the client's certificate, verified or not, as percent-encoded PEM. It is
+	// nil without one.
 	Certificate func() []byte
 }
 

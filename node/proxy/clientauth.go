@@ -51,7 +51,8 @@ func escapedPEM(c *x509.Certificate) []byte {
 
 var verifySuccess, verifyFailed, verifyNone = []byte("SUCCESS"), []byte("FAILED"), []byte("NONE")
 
-// setCertificateHeaders removes the headers of all rules from the request, and adds those of the connection's rule.
+// setCertificateHeaders removes the headers of all rules from the request, and adds those of the
+// connection's rule.
 func (x *Exchange) setCertificateHeaders() {
 	for _, name := range x.table.CertificateHeaders {
 		x.Request.Reserve(name, nil, nil)

@@ -53,7 +53,8 @@ func (x *Exchange) findRoute() *Failure {
 	if !reserved {
 		found, f = x.lookUp(host, path, cors.Announced(r))
 	}
-	if f == nil && x.table.ClientAuth != nil && !x.redirectsToHTTPS(found) && !x.routeRedirectsToHTTPS(found) {
+	if f == nil && x.table.ClientAuth != nil && !x.redirectsToHTTPS(found) &&
+		!x.routeRedirectsToHTTPS(found) {
 		f = x.checkClientAuth(host)
 	}
 	switch {

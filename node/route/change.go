@@ -18,9 +18,9 @@ type Change[T any] struct {
 // Change returns a copy of t with the changes applied; their order does not matter. It copies only flat arrays,
 // so it is cheap even for large tables.
 //
-// ok is false if the caller must use Compile instead: when removed rules make up most of the table, or a change's
-// Old rule is not in the table. A non-nil error is a *RuleError whose Index is an index into changes. step is
-// called for each change.
+// ok is false if the caller must use Compile instead: when removed rules make up most of the table,
+// or a change's Old rule is not in the table. A non-nil error is a *RuleError whose Index is an
+// index into changes. step is called for each change.
 func (t *Table[T]) Change(changes []Change[T], step func()) (next *Table[T], ok bool, err error) {
 	c := updater[T]{Table: *t}
 	c.values = slices.Clone(t.values)
@@ -75,7 +75,8 @@ func (c *updater[T]) copyShared(r *Rule[T]) {
 		for priority, l := range rules.eachLevel {
 			l.regexes = slices.Clone(l.regexes)
 			for _, one := range l.regexes {
-				c.numbers[ruleKey{host, one.expression.String(), one.conditions.String(), priority}] = one.rule
+				c.numbers[ruleKey{host, one.expression.String(), one.conditions.String(),
+					priority}] = one.rule
 			}
 		}
 		c.setRules(host, rules)

@@ -12,8 +12,8 @@ type level struct {
 	hostRules
 }
 
-// byPriority returns the indexes of rules, highest priority first. Compile adds rules in this order, so that
-// it never moves a level.
+// byPriority returns the indexes of rules, highest priority first. Compile adds rules in this
+// order, so that it never moves a level.
 func byPriority[T any](rules []Rule[T]) []int32 {
 	order, prioritized := make([]int32, len(rules)), false
 	for i := range rules {

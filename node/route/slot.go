@@ -142,7 +142,8 @@ func (c hostRules) sortRegexes() {
 	}
 	slices.SortStableFunc(c.regexes, func(a, b regex) int {
 		x, y := a.expression.String(), b.expression.String()
-		return cmp.Or(cmp.Compare(first[x], first[y]), cmp.Compare(x, y), a.conditions.compare(b.conditions))
+		return cmp.Or(cmp.Compare(first[x], first[y]), cmp.Compare(x, y),
+			a.conditions.compare(b.conditions))
 	})
 }
 

@@ -123,7 +123,8 @@ func (r *Rule[T]) keyOn(host string) ruleKey {
 	return ruleKey{host, r.Path, r.conditionsText(), r.Conditions.Priority}
 }
 
-// conditionsText returns the text of the rule's compiled conditions, which are nil if it has only a priority.
+// conditionsText returns the text of the rule's compiled conditions, which are nil if it has only a
+// priority.
 func (r *Rule[T]) conditionsText() string {
 	if r.Conditions.Count() == 0 && r.Conditions.Order == 0 {
 		return ""

@@ -239,7 +239,8 @@ func (p *Pool) KeepsTunnel(member *Backend, address string) bool {
 		w := member.set.feed.watcher
 		return w != nil && w.Current() != nil && w.Current().Partial
 	}
-	// A terminating pod has a grace period to end its sessions. A container's tunnels are moved before it is killed.
+	// A terminating pod has a grace period to end its sessions. A container's tunnels are moved
+	// before it is killed.
 	source := member.spec.Discovery
 	isStoppedMember := b.listedAs() == model.EndpointTerminating && source != nil &&
 		strings.HasPrefix(source.Key, endpointlist.ServicePrefix)

@@ -173,7 +173,8 @@ func NewRegistry(o Options) *Registry {
 		closing: closing, beginClose: beginClose,
 		options: o,
 		dns: dns.Options{
-			Resolver: o.Resolver, Search: o.search, Slots: make(chan struct{}, dns.MaxLookups), Random: o.Random,
+			Resolver: o.Resolver, Search: o.search, Slots: make(chan struct{}, dns.MaxLookups),
+			Random: o.Random,
 		},
 		endpoints:   make(map[*Backend]struct{}),
 		feeds:       make(map[string]*feed),

@@ -30,15 +30,21 @@ type service struct {
 // DialService connects to a non-backend server, such as a trace collector. If the connection limit is
 // reached, it waits like Backend.Open and then fails with EMFILE. The caller closes the connection.
 func (r *Registry) DialService(ctx context.Context, network, address string) (net.Conn, error) {
-	return r.dialService(ctx, address, func() (net.Conn, error) { return r.options.DialContext(ctx, network, address) })
+	return r.dialService(ctx, address, func() (net.Conn, error) {
+		return r.options.DialContext(ctx, network, address)
+	})
 }
 
 // DialAuth is like DialService, for an authentication service. It is subject to ForbidLocal.
 func (r *Registry) DialAuth(ctx context.Context, network, address string) (net.Conn, error) {
-	return r.dialService(ctx, address, func() (net.Conn, error) { return r.dialShared(ctx, network, address) })
+	return r.dialService(ctx, address, func() (net.Conn, error) {
+		return r.dialShared(ctx, network, address)
+	})
 }
 
-func (r *Registry) dialService(ctx context.Context, address string, dial func() (net.Conn, error)) (net.Conn, error) {
+func (r *Registry) dialService(
+	ctx context.Context, address string, dial func() (net.Conn, error),
+) (net.Conn, error) {
 	s := r.acquireService(address)
 	free := r.reserveFor(s)
 	if free == nil && !r.await(ctx, s.awaiting, func() bool { free = r.reserveFor(s); return free != nil }) {

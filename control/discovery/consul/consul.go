@@ -233,7 +233,8 @@ func endpointsOf(instances []instance, allowWarning bool) (endpoints []model.End
 	return endpoints, nil
 }
 
-// endpoint returns the instance's endpoint. One that fails a check is pending, so that it keeps its tunnels.
+// endpoint returns the instance's endpoint. One that fails a check is pending, so that it keeps its
+// tunnels.
 func (i *instance) endpoint(address string, allowWarning bool) model.Endpoint {
 	e := model.Endpoint{Address: address, Weight: i.Service.Weights.Passing}
 	for _, check := range i.Checks {

@@ -75,8 +75,9 @@ func (s *Slice) selectPort(want string) uint16 {
 	return 0
 }
 
-// Merge merges a Service's EndpointSlices. portName, if set, is the fallback for slices with no port
-// matching want. Merge returns an error if there are endpoints but no slice has the port, or no address is valid.
+// Merge merges a Service's EndpointSlices. portName, if set, is the fallback for slices with no
+// port matching want. Merge returns an error if there are endpoints but no slice has the port, or
+// no address is valid.
 func Merge(all map[string]*Slice, want string, portName *string) ([]model.Endpoint, error) {
 	// A dual-stack Service lists every pod once per family.
 	v4, err4 := familyEndpoints(all, "IPv4", want, portName)

@@ -121,7 +121,8 @@ func ReadCluster(ctx context.Context, c client.Reader) (*Objects, error) {
 			o.notes = append(o.notes, "You may not list objects of the kind "+k.kind+
 				", so a controller may have been missed.")
 		} else if err != nil {
-			return nil, fmt.Errorf("list objects of the kind %s in all namespaces (-f reads manifests instead): %w",
+			return nil, fmt.Errorf("list objects of the kind %s in all namespaces (-f reads "+
+				"manifests instead): %w",
 				k.kind, err)
 		}
 	}

@@ -86,8 +86,9 @@ func (r *run) configMapName(c *controller) string {
 			return nameOf(found)
 		}
 	}
-	r.notef("The ConfigMap of ingress-nginx was not found, or may not be read, so its default settings are " +
-		"assumed, and the values lack ingress.nginxConfig. It may have a global login: name it with --nginx-config.")
+	r.notef("The ConfigMap of ingress-nginx was not found, or may not be read, so its default " +
+		"settings are assumed, and the values lack ingress.nginxConfig. It may have a global " +
+		"login: name it with --nginx-config.")
 	return ""
 }
 
@@ -188,7 +189,8 @@ func (r *run) addService(values *Values, c *controller) {
 		LoadBalancerSourceRanges: s.Spec.LoadBalancerSourceRanges,
 	}
 
-	if values.Ingress.TLSOffloaded = slices.ContainsFunc(s.Spec.Ports, isOffloaded); values.Ingress.TLSOffloaded {
+	values.Ingress.TLSOffloaded = slices.ContainsFunc(s.Spec.Ports, isOffloaded)
+	if values.Ingress.TLSOffloaded {
 		r.notef("The load balancer of the Service %s terminates TLS.", nameOf(s))
 	}
 

@@ -219,8 +219,8 @@ func retryUnavailable[T any](request func(context.Context, metav1.ListOptions) (
 	}
 }
 
-// caches holds the informers' stores by kind. Their objects are shared, and must not be modified. Secrets and
-// ConfigMaps have no content; see [contents].
+// caches holds the informers' stores by kind. Their objects are shared, and must not be modified.
+// Secrets and ConfigMaps have no content; see [contents].
 type caches map[string]toolscache.Indexer
 
 // watch adds an informer for each kind. changed gets a nil object for a creation or deletion.
@@ -228,7 +228,9 @@ func (c caches) watch(ctx context.Context, informers cache.Cache, served []kind,
 	for _, k := range served {
 		object := k.object.(client.Object)
 		if isReadOnDemand(kindOf(object)) {
-			object = &metav1.PartialObjectMetadata{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: kindOf(object)}}
+			object = &metav1.PartialObjectMetadata{
+				TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: kindOf(object)},
+			}
 		}
 		informer, err := informers.GetInformer(ctx, object)
 		if err != nil {

@@ -1,8 +1,9 @@
 // Package controller connects the Kubernetes API to the packages translate, ingress, provision and controlplane.
 //
-// The replica that holds the Lease runs a term, which starts with empty caches and keeps nothing afterwards. One loop
-// translates, one goroutine per Gateway provisions, and one loop writes statuses, so that no write to the API
-// delays a config. The other replicas forward connections to the leader.
+// The replica that holds the Lease runs a term, which starts with empty caches and keeps nothing
+// afterwards. One loop translates, one goroutine per Gateway provisions, and one loop writes
+// statuses, so that no write to the API delays a config. The other replicas forward connections to
+// the leader.
 package controller
 
 import (

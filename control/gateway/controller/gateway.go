@@ -87,7 +87,8 @@ func (g *gateway) update(next target) {
 func (g *gateway) sendConfig() {
 	if g.cluster != nil {
 		g.cluster.SetConfig(controlplane.Config{
-			Digest: g.target.Digest, Resources: g.target.Resources, Err: g.target.Err, Text: g.target.Config,
+			Digest: g.target.Digest, Resources: g.target.Resources, Err: g.target.Err,
+			Text: g.target.Config,
 		})
 	}
 }
@@ -234,7 +235,8 @@ func (g *gateway) apply(ctx context.Context, owner *gatewayv1.Gateway, desired c
 	kind, request := kindOf(desired), fingerprint(desired)
 	last := g.applied[kind]
 	isCurrent := func(o client.Object) bool {
-		return o != nil && last.request == request && (last.version == o.GetResourceVersion() || last.result == fingerprint(o))
+		return o != nil && last.request == request &&
+			(last.version == o.GetResourceVersion() || last.result == fingerprint(o))
 	}
 	if isCurrent(g.term.caches.lookup(kind, desired.GetNamespace(), desired.GetName())) {
 		return nil

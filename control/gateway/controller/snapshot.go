@@ -55,7 +55,8 @@ type translator struct {
 	gateways  translate.Translator
 	ingresses ingress.Converter
 	routes    map[types.UID]client.Object // the Ingresses and routes of the last translation
-	// hasSnapshot is false while the nodes may serve a previous leader's configs, whose references are unknown.
+	// hasSnapshot is false while the nodes may serve a previous leader's configs, whose references
+	// are unknown.
 	hasSnapshot bool
 
 	// These describe the lookups of the current attempt.
@@ -65,7 +66,8 @@ type translator struct {
 
 func newTranslator(c caches, defaults *provision.Parameters, read reader) *translator {
 	return &translator{
-		caches: c, defaults: defaults, contents: contents{c, read, map[reference]content{}, map[reference]int{}},
+		caches: c, defaults: defaults,
+		contents: contents{c, read, map[reference]content{}, map[reference]int{}},
 	}
 }
 
@@ -167,7 +169,8 @@ func (t *translator) attempt(listed translate.Objects, ingresses []*networkingv1
 		found, _ := t.lookup("ConfigMap", namespace, name).(*corev1.ConfigMap)
 		return found
 	})
-	s.ingresses = t.ingresses.Convert(objects, list[*networkingv1.IngressClass](t.caches), ingresses, t.lookup)
+	s.ingresses = t.ingresses.Convert(objects, list[*networkingv1.IngressClass](t.caches),
+		ingresses, t.lookup)
 	if len(t.unloaded) > 0 {
 		return nil
 	}

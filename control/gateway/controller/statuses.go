@@ -34,8 +34,8 @@ const (
 	eventInterval = 30 * time.Minute
 )
 
-// write is a status update, the creation of an Event, an update of the copy of ingress-nginx's settings, or the
-// deletion of an obsolete object.
+// write is a status update, the creation of an Event, an update of the copy of ingress-nginx's
+// settings, or the deletion of an obsolete object.
 type write struct {
 	object client.Object
 	delete bool

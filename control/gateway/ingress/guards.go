@@ -46,7 +46,8 @@ func (s *server) findBlocked(all []*location) {
 			} else if other.compatible() {
 				s.warnf(other, ReasonDiffers,
 					"ingress-nginx may restrict all of %s because of the Ingress %s, "+
-						"which is refused and has no effect on other namespaces", s.displayName(), nameOf(c.in))
+						"which is refused and has no effect on other namespaces", s.displayName(),
+					nameOf(c.in))
 			}
 		}
 	}

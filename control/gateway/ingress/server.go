@@ -131,7 +131,8 @@ func (s *server) defaultLocation() (winner *location) {
 		case s.source != "":
 			s.reportConflict(l, winner, "default backend")
 		case len(l.owner.hosts) == 0:
-			s.warnf(l.owner, ReasonConflict, "the default backend is not used: the Ingress %s has precedence",
+			s.warnf(l.owner, ReasonConflict,
+				"the default backend is not used: the Ingress %s has precedence",
 				nameOf(winner.owner.in))
 		}
 	}

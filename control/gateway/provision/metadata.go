@@ -84,8 +84,8 @@ func selector(gateway *gatewayv1.Gateway) map[string]string {
 	return map[string]string{Label: Name(gateway)}
 }
 
-// labels returns the Gateway's infrastructure labels, overridden by those from the parameters and then by the
-// controller's. If the parameter is locked, the Gateway cannot add to it either.
+// labels returns the Gateway's infrastructure labels, overridden by those from the parameters and
+// then by the controller's. If the parameter is locked, the Gateway cannot add to it either.
 func labels(gateway *gatewayv1.Gateway, fromParameters map[string]string, locked bool) map[string]string {
 	all := map[string]string{"app.kubernetes.io/name": "pyserve", "app.kubernetes.io/managed-by": "pyserve-gateway"}
 	if infrastructure := gateway.Spec.Infrastructure; infrastructure != nil && !locked {
@@ -119,7 +119,8 @@ func annotations(gateway *gatewayv1.Gateway, fromParameters map[string]string, l
 // objectMeta does not set blockOwnerDeletion, which would need the permission to update a Gateway's finalizers.
 func objectMeta(gateway *gatewayv1.Gateway, name string, annotations map[string]string) metav1.ObjectMeta {
 	return metav1.ObjectMeta{
-		Name: name, Namespace: gateway.Namespace, Labels: labels(gateway, nil, false), Annotations: annotations,
+		Name: name, Namespace: gateway.Namespace, Labels: labels(gateway, nil, false),
+		Annotations: annotations,
 		OwnerReferences: []metav1.OwnerReference{{
 			APIVersion: gatewayv1.GroupVersion.String(), Kind: "Gateway", Name: gateway.Name, UID: gateway.UID,
 			Controller: new(true),

@@ -69,7 +69,9 @@ type settings struct {
 
 // Proxies returns the parameters that belong in the nodes' config.
 func (p *Parameters) Proxies() translate.Proxies {
-	proxies := translate.Proxies{Trusted: p.TrustedProxies, Protocol: p.ProxyProtocol, OffloadedPorts: p.TLSOffloadedPorts}
+	proxies := translate.Proxies{
+		Trusted: p.TrustedProxies, Protocol: p.ProxyProtocol, OffloadedPorts: p.TLSOffloadedPorts,
+	}
 	if p.drainSeconds() != defaultDrainSeconds {
 		proxies.DrainSeconds = p.DrainSeconds
 	}

@@ -94,7 +94,8 @@ func (p *Parameters) validatePorts() error {
 
 func (p *Parameters) validatePodLabels() error {
 	for _, key := range slices.Sorted(maps.Keys(p.PodLabels)) {
-		problems := append(validation.IsQualifiedName(key), validation.IsValidLabelValue(p.PodLabels[key])...)
+		problems := append(validation.IsQualifiedName(key),
+			validation.IsValidLabelValue(p.PodLabels[key])...)
 		if len(problems) > 0 {
 			return fmt.Errorf("podLabels.%s: %s", key, problems[0])
 		}

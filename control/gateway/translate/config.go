@@ -182,7 +182,8 @@ func (d *document) text() []byte {
 		list("certificates", d.certificates)
 		list("client_auth", d.clientAuth)
 	}
-	text = fmt.Appendf(text, "server:\n  port: %d\n  defaults: %s\n%s", mainPort, routeDefaults, d.serverKeys)
+	text = fmt.Appendf(text, "server:\n  port: %d\n  defaults: %s\n%s", mainPort, routeDefaults,
+		d.serverKeys)
 	list("listeners", d.listeners)
 	list("tcp", d.tcp)
 	list("reverse_proxy", d.routes)

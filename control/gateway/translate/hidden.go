@@ -34,7 +34,8 @@ func (b *ruleBuilder) describe(rule *gatewayv1.HTTPRouteRule, services []string)
 	}
 	for _, f := range rule.Filters {
 		if ref := f.ExtensionRef; ref != nil {
-			info.policies = append(info.policies, referenceKey(b.object, "", ref.Group, ref.Kind, nil, ref.Name))
+			info.policies = append(info.policies,
+				referenceKey(b.object, "", ref.Group, ref.Kind, nil, ref.Name))
 		}
 	}
 	for _, option := range []string{"auth", "ip"} {
@@ -60,7 +61,9 @@ func (r *ruleInfo) skipsPolicyOf(other *ruleInfo) bool {
 func (r *ruleInfo) bypasses(other *ruleInfo) bool {
 	for option, on := range other.access {
 		if _, set := r.access[option]; on && !set {
-			return slices.ContainsFunc(r.services, func(s string) bool { return slices.Contains(other.services, s) })
+			return slices.ContainsFunc(r.services, func(s string) bool {
+				return slices.Contains(other.services, s)
+			})
 		}
 	}
 	return false
@@ -90,7 +93,8 @@ func (f finding) warning(host string) *problem {
 	rule := f.hidden.rule
 	by := f.by.rule.nameFor(rule)
 	if f.cause == "" {
-		return problemf("", "%s: its policy does not apply to %s, where %s has the same backend: add the policy there",
+		return problemf("", "%s: its policy does not apply to %s, where %s has the same backend: "+
+			"add the policy there",
 			rule.label, host, by)
 	}
 
@@ -98,7 +102,8 @@ func (f finding) warning(host string) *problem {
 	if f.by.rule.skipsPolicyOf(rule) {
 		effect = "hidden, so its policy is not applied"
 	}
-	return problemf("", "%s: %s: requests such as %s%s go to %s, %s", rule.label, effect, host, f.path, by, f.cause)
+	return problemf("", "%s: %s: requests such as %s%s go to %s, %s", rule.label, effect, host,
+		f.path, by, f.cause)
 }
 
 // isUpgrade reports whether the requests are only redirected to HTTPS, where the hidden rule may get them.
@@ -114,7 +119,8 @@ type hostKey struct {
 	older any  // a hostKey, or nil
 }
 
-// findHiddenRules sets the warnings of the Gateway's bindings. It analyzes only hosts whose routes have changed.
+// findHiddenRules sets the warnings of the Gateway's bindings. It analyzes only hosts whose routes
+// have changed.
 func (g *gateway) findHiddenRules(s *snapshot) {
 	var hosts []address
 	routes := make(map[address][]*binding, len(g.bindings))
@@ -164,7 +170,8 @@ func (g *gateway) findHiddenRules(s *snapshot) {
 // hostFindings analyzes the routes of one host, oldest first, and the guards of less specific hosts.
 func (s *snapshot) hostFindings(routes, wider []*binding) map[*ruleSet][]finding {
 	hasRoute := func(b *binding) bool { return b.ingress == nil }
-	if len(wider) == 0 && (len(routes) == 1 && len(routes[0].rules.matches) == 1 || !slices.ContainsFunc(routes, hasRoute)) {
+	if len(wider) == 0 && (len(routes) == 1 && len(routes[0].rules.matches) == 1 ||
+		!slices.ContainsFunc(routes, hasRoute)) {
 		return nil
 	}
 
@@ -259,14 +266,19 @@ func (h *hostIndex) lookup(path string, m *match) *match {
 // checkHidden checks whether another match of the host takes m's requests. Package ingress reports the
 // conflicts between Ingresses.
 func (h *hostIndex) checkHidden(m *match) finding {
-	isOther := func(by *match) bool { return by != nil && by.rule != m.rule && !(by.rule.ingress && m.rule.ingress) }
+	isOther := func(by *match) bool {
+		return by != nil && by.rule != m.rule && !(by.rule.ingress && m.rule.ingress)
+	}
 	first := h.first[matchKey{m.pathMatch, m.conditions, m.rule.grpc}]
-	grpc := cmp.Or(h.first[matchKey{m.pathMatch, m.conditions, true}], h.first[matchKey{m.pathMatch, "", true}])
+	grpc := cmp.Or(h.first[matchKey{m.pathMatch, m.conditions, true}],
+		h.first[matchKey{m.pathMatch, "", true}])
 	switch {
 	case m.fallback || m.rule.yields:
 		return finding{}
 	case isOther(first) && len(m.sampled().all) > 0:
-		return finding{m, first, m.sampled().all[0], "which has the same match and is older or listed first"}
+		return finding{
+			m, first, m.sampled().all[0], "which has the same match and is older or listed first",
+		}
 	case !m.rule.grpc && grpc != nil && grpc.rule.bypasses(m.rule) && len(m.sampled().all) > 0:
 		return finding{m, grpc, m.sampled().all[0], "if they have the method POST and a gRPC content type"}
 	case !m.isRegex() && m.pathMatch != catchAll:
@@ -296,7 +308,8 @@ func (h *hostIndex) checkHidden(m *match) finding {
 	return partial
 }
 
-// checkBypass checks whether the host gives access to what guard, a match of a less specific host, restricts.
+// checkBypass checks whether the host gives access to what guard, a match of a less specific host,
+// restricts.
 func (h *hostIndex) checkBypass(guard *match) finding {
 	if len(guard.rule.access) == 0 {
 		return finding{}

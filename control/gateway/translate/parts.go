@@ -95,7 +95,9 @@ func (c *partCache) route(r *routeLine, order uint32, files map[string][]byte) *
 		for _, route := range p.Routes {
 			route.Order = order
 		}
-		p.Resources = &model.Resources{Routes: p.Routes, Pools: p.Pools, Files: p.Files, Texts: p.Texts, Secrets: p.Secrets}
+		p.Resources = &model.Resources{
+			Routes: p.Routes, Pools: p.Pools, Files: p.Files, Texts: p.Texts, Secrets: p.Secrets,
+		}
 	}
 	return p
 }
@@ -151,7 +153,9 @@ func (s *snapshot) certificatePart(entries []*certificateEntry, additional bool)
 		var lines []*line
 		for _, e := range entries {
 			lines = append(lines, e.line())
-			c.Scopes = append(c.Scopes, &resourcev1.CertificateScope{Hosts: e.hosts, Listeners: []string{e.listener}})
+			c.Scopes = append(c.Scopes, &resourcev1.CertificateScope{
+				Hosts: e.hosts, Listeners: []string{e.listener},
+			})
 		}
 		text := fmt.Appendf(nil, "%s %s %s %s", key.certFile, key.scopes, key.chain, key.key)
 		return &certificatePart{c, lines, sha256.Sum256(text)}

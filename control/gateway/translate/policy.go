@@ -222,7 +222,8 @@ func secretFile(file, namespace string, secret func(name string) *corev1.Secret)
 // sessions of other namespaces.
 func IsReservedSecret(s *corev1.Secret) bool {
 	isGateway := func(o metav1.OwnerReference) bool { return o.Kind == "Gateway" }
-	return slices.ContainsFunc(s.OwnerReferences, isGateway) || s.Type == corev1.SecretTypeServiceAccountToken
+	return slices.ContainsFunc(s.OwnerReferences, isGateway) ||
+		s.Type == corev1.SecretTypeServiceAccountToken
 }
 
 // checkPolicy validates options as those of a team's route. It modifies options.
@@ -299,7 +300,8 @@ func checkPolicyURL(address string, unverified bool, namespace string,
 		return nil
 	}
 	if unverified {
-		return fmt.Errorf("insecure_skip_verify requires a Service of this namespace, as in https://NAME.%s.svc:PORT",
+		return fmt.Errorf("insecure_skip_verify requires a Service of this namespace, as in "+
+			"https://NAME.%s.svc:PORT",
 			namespace)
 	}
 	_, notIP := netip.ParseAddr(host)

@@ -178,13 +178,15 @@ func (a *attachment) notAccepted() *problem {
 }
 
 func (a *attachment) hasFailed() bool {
-	return a.binding.overLimit != nil || a.binding.reported().invalid != nil || a.binding.reported().invalidHostname != nil
+	return a.binding.overLimit != nil || a.binding.reported().invalid != nil ||
+		a.binding.reported().invalidHostname != nil
 }
 
 // problems returns everything that is wrong with a route; some items may be nil.
 func (r *route) problems() (all []*problem) {
 	for _, a := range r.attachments {
-		all = append(all, a.notAccepted(), a.binding.reported().invalid, a.binding.reported().unresolved, a.warning())
+		all = append(all, a.notAccepted(), a.binding.reported().invalid,
+			a.binding.reported().unresolved, a.warning())
 	}
 	return all
 }

@@ -161,7 +161,8 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 			continue
 		}
 		if err == nil && !b.unavailable {
-			problems := parseRoute(m.keys(false)+serve.keys+serve.redirect.keys(&port{number: 65535, secure: true}), b.files)
+			redirect := serve.redirect.keys(&port{number: 65535, secure: true})
+			problems := parseRoute(m.keys(false)+serve.keys+redirect, b.files)
 			err = firstError(problems, routePath)
 			warnings = append(warnings, ruleWarnings(problems)...)
 		}

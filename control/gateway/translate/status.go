@@ -225,8 +225,9 @@ func (p *parent) acceptedCondition(rejected *problem) metav1.Condition {
 	return trueUnless(accepted, rejected)
 }
 
-// notAccepted returns why a ListenerSet is not accepted, or nil. It needs no certificate yet, because external-dns
-// publishes only the hosts of accepted ones, and an HTTP-01 challenge needs that record.
+// notAccepted returns why a ListenerSet is not accepted, or nil. It needs no certificate yet,
+// because external-dns publishes only the hosts of accepted ones, and an HTTP-01 challenge needs
+// that record.
 func (p *parent) notAccepted() *problem {
 	switch {
 	case p.rejected != nil:
@@ -244,7 +245,8 @@ func (p *parent) servesNothing() *problem {
 	if slices.ContainsFunc(p.listeners, (*listener).programmed) {
 		return nil
 	}
-	return cmp.Or(p.invalidListeners(), problemf(gatewayv1.ListenerSetReasonListenersNotValid, "no listener has a certificate"))
+	return cmp.Or(p.invalidListeners(), problemf(gatewayv1.ListenerSetReasonListenersNotValid,
+		"no listener has a certificate"))
 }
 
 func (p *parent) translated() Object { return p.Object }

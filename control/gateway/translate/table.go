@@ -102,7 +102,9 @@ func (g *gateway) placeRoutes() *table {
 			divisor *= 2
 		} else if !closed.add(g.bindings) {
 			t.isolateListeners(g)
-			slices.SortStableFunc(t.lines[rankedSection], func(a, b routeLine) int { return cmp.Compare(a.rank, b.rank) })
+			slices.SortStableFunc(t.lines[rankedSection], func(a, b routeLine) int {
+				return cmp.Compare(a.rank, b.rank)
+			})
 			return t
 		}
 	}
@@ -233,7 +235,8 @@ func (t *table) claimVariant(variants []variant, m *match, at address) []variant
 	}
 	key := variantKey{
 		match:    m,
-		redirect: m.action.redirect.keys(at.port), asRegex: m.pathMatch == catchAll && t.regexHosts[at], anyHost: at.host == "",
+		redirect: m.action.redirect.keys(at.port),
+		asRegex:  m.pathMatch == catchAll && t.regexHosts[at], anyHost: at.host == "",
 	}
 	// With an order, it is not an error that another tenant's route hides this one.
 	if m.conditions != "" || key.asRegex || m.isRegex() || len(m.variants) > 0 || m.isRemainder {
@@ -276,7 +279,8 @@ func (t *table) addVariant(m *match, v *variant) {
 	}
 
 	keys := "name: " + strconv.Quote(t.uniqueName(m.name, maxNameBytes)) +
-		", listeners: [" + strings.Join(listeners, ", ") + "]" + hosts + m.keys(v.asRegex) + order + v.redirect
+		", listeners: [" + strings.Join(listeners, ", ") + "]" + hosts +
+		m.keys(v.asRegex) + order + v.redirect
 	added := routeLine{line{keys, m.action.keys}, v.ports, v.hosts, v.asRegex || m.isRegex(), m.rank}
 	t.lines[section] = append(t.lines[section], added)
 	t.pending.cost[routeBytes] += len(keys) + len(m.action.keys)

@@ -66,7 +66,8 @@ type Objects struct {
 type Result struct {
 	// Gateways are the Gateways of PyServe's classes, sorted by namespace and name.
 	Gateways []*Gateway
-	// IngressProblems has the reasons why parts of an Ingress are not served, and warnings about probable mistakes.
+	// IngressProblems has the reasons why parts of an Ingress are not served, and warnings about
+	// probable mistakes.
 	IngressProblems map[types.NamespacedName][]string
 
 	// IngressFailures has the Ingresses with a rule that is invalid, or beyond a limit.

@@ -74,7 +74,8 @@ const idleTimeout = "5m"
 // routePath is the key path of the route in the problems of parseRoute.
 const routePath = "server.reverse_proxy[0]"
 
-// parseRoute returns the problems in the keys of one HTTP route. It assumes that the Gateway has trusted proxies.
+// parseRoute returns the problems in the keys of one HTTP route. It assumes that the Gateway has
+// trusted proxies.
 func parseRoute(keys string, files map[string][]byte) config.Problems {
 	return parse("server: {trusted_proxies: [192.0.2.1], defaults: "+routeDefaults+", reverse_proxy: [{name: route"+keys+"}]}", files)
 }

@@ -47,7 +47,8 @@ func (c *container) isMember() bool {
 		return false
 	}
 	_, labeled := c.Config.Labels[serviceLabel]
-	return labeled && c.State.Running && !c.State.Paused && !c.State.Restarting && c.State.Health.Status != "starting"
+	return labeled && c.State.Running && !c.State.Paused && !c.State.Restarting &&
+		c.State.Health.Status != "starting"
 }
 
 // address returns the container's host:port. An empty host means all of the machine's addresses. A published

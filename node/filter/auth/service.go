@@ -86,7 +86,9 @@ func (f *forwardAuth) traits() traits {
 func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 	header := f.header(r)
 	if err := f.setHeaders(header, r); err != nil {
-		return Identity{}, &Refusal{Status: http.StatusRequestHeaderFieldsTooLarge, Message: filter.TooLongMessage, Err: err}
+		return Identity{}, &Refusal{
+			Status: http.StatusRequestHeaderFieldsTooLarge, Message: filter.TooLongMessage, Err: err,
+		}
 	}
 
 	identity, refusal := f.call(r, header)
@@ -128,18 +130,23 @@ func (f *forwardAuth) refusal(r *Request, response *http.Response, body []byte) 
 	case status == http.StatusUnauthorized && f.login != nil:
 		return f.redirectToLogin(r, response.Header)
 	case status == http.StatusUnauthorized && !f.relay:
-		refusal := unauthorized(loginRequired, strings.Join(response.Header.Values("WWW-Authenticate"), ", "), rejected)
+		refusal := unauthorized(loginRequired,
+			strings.Join(response.Header.Values("WWW-Authenticate"), ", "), rejected)
 		refusal.Cookies = response.Header["Set-Cookie"]
 		return refusal
 	case status == http.StatusForbidden && !f.relay:
-		return &Refusal{Status: status, Message: "Access is denied.", Err: rejected, Cookies: response.Header["Set-Cookie"]}
+		return &Refusal{
+			Status: status, Message: "Access is denied.", Err: rejected,
+			Cookies: response.Header["Set-Cookie"],
+		}
 	case !f.relay || status < 300 || status > 599:
 		return serviceFailure(fmt.Errorf("unexpected status %d", status))
 	case len(body) > maxServiceBody:
 		return serviceFailure(fmt.Errorf("response exceeds %d bytes", maxServiceBody))
 	}
 	return &Refusal{
-		Status: status, Message: loginRequired, Response: &Response{responseLines(response.Header), body}, Err: rejected,
+		Status: status, Message: loginRequired,
+		Response: &Response{responseLines(response.Header), body}, Err: rejected,
 	}
 }
 

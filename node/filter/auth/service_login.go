@@ -20,15 +20,22 @@ var errRejectedCredentials = errors.New("authentication service rejected the cre
 // redirectToLogin converts the service's 401 to a redirect to login_url.
 func (f *forwardAuth) redirectToLogin(r *Request, service http.Header) *Refusal {
 	if len(r.Client.Hostname(r.Request)) == 0 {
-		return &Refusal{Status: http.StatusBadRequest, Message: "The login requires a host, but the request has none."}
+		return &Refusal{
+			Status: http.StatusBadRequest, Message: "The login requires a host, but the request has none.",
+		}
 	}
 	location := withReturnURL(expandLoginURL(f.login, r), originalURL(r))
 	if len(location) > http1.MaxHead {
 		return &Refusal{Status: http.StatusRequestURITooLong, Message: "The URL is too long for a login."}
 	}
 
-	header := http.Header{"Location": {location}, "Set-Cookie": service["Set-Cookie"], "Cache-Control": {"no-store"}}
-	refusal := &Refusal{Status: http.StatusFound, Message: loginRequired, Response: &Response{Fields: responseLines(header)}}
+	header := http.Header{
+		"Location": {location}, "Set-Cookie": service["Set-Cookie"], "Cache-Control": {"no-store"},
+	}
+	refusal := &Refusal{
+		Status: http.StatusFound, Message: loginRequired,
+		Response: &Response{Fields: responseLines(header)},
+	}
 	// A rate limit counts a redirect as a failed login only if it has an error. Visitors without a session
 	// must not lock out their address, but a password must not be guessed freely.
 	if r.Has(http1.Authorization) || r.Has(http1.ProxyAuthorization) {
@@ -71,7 +78,9 @@ func withReturnURL(location, original string) string {
 	pairs := slices.DeleteFunc(strings.Split(query, "&"), func(pair string) bool {
 		return pair == "" || strings.TrimSuffix(pair, "=") == returnParameter
 	})
-	if !slices.ContainsFunc(pairs, func(pair string) bool { return strings.HasPrefix(pair, returnParameter+"=") }) {
+	if !slices.ContainsFunc(pairs, func(pair string) bool {
+		return strings.HasPrefix(pair, returnParameter+"=")
+	}) {
 		pairs = append(pairs, returnParameter+"="+url.QueryEscape(original))
 	}
 

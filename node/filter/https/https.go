@@ -46,7 +46,8 @@ func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
 	}
 	host := c.Client.Hostname(c.Request)
 	if len(host) == 0 {
-		return c.Reject(http.StatusBadRequest, "The redirect requires a host, but the request has none.", nil)
+		return c.Reject(http.StatusBadRequest,
+			"The redirect requires a host, but the request has none.", nil)
 	}
 	return Redirect(c, f.status, host, c.HTTPSPort())
 }

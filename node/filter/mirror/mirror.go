@@ -65,7 +65,8 @@ type Target struct {
 // New compiles the option. poolOf returns the pool with a name, or nil. The filter may hold a reference to a
 // backend; see Acquire. noLocal is as in [upstream.Spec].
 func New(
-	backends *upstream.Registry, noLocal bool, poolOf func(string) *upstream.Pool, settings *resourcev1.Mirror,
+	backends *upstream.Registry, noLocal bool, poolOf func(string) *upstream.Pool,
+	settings *resourcev1.Mirror,
 ) (*Filter, error) {
 	f := &Filter{counts: &counters{}}
 	for _, t := range settings.GetTargets() {
@@ -76,7 +77,8 @@ func New(
 		f.targets = append(f.targets, &Target{filter: f, pool: pool, percent: t.GetPercent()})
 	}
 	if f.targets == nil {
-		b, err := backends.Acquire(upstream.Spec{Host: settings.GetHost(), Port: settings.GetPort(), NoLocal: noLocal})
+		b, err := backends.Acquire(upstream.Spec{Host: settings.GetHost(), Port: settings.GetPort(),
+			NoLocal: noLocal})
 		if err != nil {
 			return nil, fmt.Errorf("mirror: %w", err)
 		}

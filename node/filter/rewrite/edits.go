@@ -47,7 +47,9 @@ func newEdits(key string, m *resourcev1.FieldEdits, c *compiler) (edits *Edits, 
 			case i == 0, strings.EqualFold(f.GetName(), forwarded.PrefixField): // two prefixes would be read as one path
 				e.remove(f.GetName())
 			}
-			copies := slices.ContainsFunc(value, func(p templatePart) bool { return p.variable == model.VariableHeader })
+			copies := slices.ContainsFunc(value, func(p templatePart) bool {
+				return p.variable == model.VariableHeader
+			})
 			e.fields = append(e.fields, editedField{f.GetName(), value, copies})
 		}
 	}

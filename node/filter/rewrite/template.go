@@ -118,7 +118,8 @@ func (t Template) Append(out []byte, v *Variables) []byte {
 	return out
 }
 
-// appendHeader appends the combined value of a request header (RFC 9110 section 5.3, RFC 9113 section 8.2.3).
+// appendHeader appends the combined value of a request header (RFC 9110 section 5.3, RFC 9113
+// section 8.2.3).
 func appendHeader(out []byte, r *http1.Request, name string) []byte {
 	separator := ", "
 	if name == "cookie" {

@@ -181,7 +181,8 @@ func publicHost(c *filter.Context) []byte {
 // cache.
 func (t *transaction) parseHeaders() bool {
 	r := t.c.Request
-	if t.route.authenticates || t.c.Client.Subject != nil || t.c.Client.SendsCertificate || r.Has(http1.Authorization) {
+	if t.route.authenticates || t.c.Client.Subject != nil || t.c.Client.SendsCertificate ||
+		r.Has(http1.Authorization) {
 		t.audience = authenticated
 	}
 	for i, f := range r.List() {

@@ -235,7 +235,8 @@ func (s *Selection) home(c *Cookies) (home, bool) {
 				continue
 			}
 			if own, ok := sticky.tokensOf(c.keys.Load()).find(t, &s.block); ok {
-				return own, own.pool.AcceptsReturning(own.backend) && !s.policy.split.healthyElsewhere(own.pool)
+				return own, own.pool.AcceptsReturning(own.backend) &&
+					!s.policy.split.healthyElsewhere(own.pool)
 			}
 		}
 	}

@@ -32,7 +32,8 @@ func (h *Head) Reserve(name string, value, space []byte) []byte {
 	return space
 }
 
-// IsReserved reports whether header i has a name that was passed to Reserve, so that the client did not send it.
+// IsReserved reports whether header i has a name that was passed to Reserve, so that the client did
+// not send it.
 func (h *Head) IsReserved(i int) bool {
 	name := h.Name(i)
 	for _, reserved := range h.reserved {
