@@ -223,6 +223,7 @@ func (s *ingressBench) applyAll(b *testing.B) {
 
 func (s *ingressBench) prober(b *testing.B) *nodeProber {
 	p := s.gatewayBench.prober(b)
+	p.pause = 20 * time.Millisecond // continuous handshakes would take a core from the gateway
 	if s.secure {
 		p.scheme = "https"
 	}

@@ -170,6 +170,7 @@ func (g *gatewayBench) recordDelays(b *testing.B, row benchRow, delays []time.Du
 
 // A nodeProber sends requests to each node's pod, bypassing the load balancer.
 type nodeProber struct {
+	pause        time.Duration // the minimum between rounds of requests
 	addresses    []string
 	client       *http.Client
 	scheme       string
@@ -196,7 +197,7 @@ func (p *nodeProber) timeChange(b *testing.B, route, backend string, change func
 	defer probing.Wait()
 	probing.Go(func() {
 		for ; len(pending) > 0 && delay < 2*time.Minute; delay = time.Since(began) {
-			time.Sleep(max(time.Millisecond, delay/100))
+			time.Sleep(max(time.Millisecond, p.pause, delay/100))
 			pending = slices.DeleteFunc(pending, func(address string) bool {
 				response, _ := lab.Request{URL: p.scheme + "://" + address, Host: route + ".example"}.Send(client)
 				if response.Status >= http.StatusInternalServerError {
