@@ -61,7 +61,7 @@ func (b *clientAuthBudget) add(g *gatewayv1.Gateway, c *conversion) (refusal str
 }
 
 // clientAuth returns a Gateway's entries of ssl.client_auth. A host without a rule gets an entry only to
-// exempt it from that of a wildcard.
+// exempt it from a wildcard's rule.
 func (p *pass) clientAuth(gateway types.NamespacedName) (entries []translate.IngressClientAuth) {
 	ruleOf := func(host string) (none translate.IngressClientAuth) {
 		if s := p.servers[serverKey{gateway, host}]; s != nil && s.clientAuth != nil {

@@ -29,7 +29,7 @@ type conversion struct {
 	annotations *nginx.Annotations
 	hosts       []string               // of the rules, in their order
 	paths       map[string][]*location // by host
-	// defaults has the location of each host's other requests, and catchAll that of all hosts.
+	// defaults has the location of each host's other requests, and catchAll the one for all hosts.
 	defaults map[string]*location
 	catchAll *location
 	// certificates has the certificates by host with compatibility, and otherwise as listed.

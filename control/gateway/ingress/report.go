@@ -72,7 +72,7 @@ func (r Report) IsRefused() bool {
 }
 
 // StatusUpdate returns a copy of the Ingress whose status has the Gateway's addresses, or nil if
-// the status must stay. That of a refused Ingress stays, because other tools would publish a new
+// the status must stay. A refused Ingress keeps its status, because other tools would publish a new
 // address, or withdraw the old one.
 func (r Report) StatusUpdate(addresses []gatewayv1.GatewayStatusAddress) *networkingv1.Ingress {
 	if r.IsRefused() || !r.publishes {

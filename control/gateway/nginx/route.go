@@ -226,7 +226,7 @@ func (b *builder) section(keys ...string) options {
 
 var variable = regexp.MustCompile(`\$(?:\d|\w+|\{\w+\})|\{`)
 
-// variables maps nginx's variables to those of a template.
+// variables maps nginx's variables to template variables.
 var variables = map[string]string{
 	"host": "{host}", "http_host": "{host}", "best_http_host": "{host}",
 	"scheme": "{scheme}", "pass_access_scheme": "{scheme}",

@@ -32,7 +32,7 @@ type partKey struct {
 // partCache keeps the parts of one translation for the next.
 type partCache struct{ previous, current map[partKey]*part }
 
-// get returns a cached part, or nil if there is none or one of its files has changed.
+// get returns a cached part, or nil if it is missing or one of its files has changed.
 func (c *partCache) get(key partKey, files map[string][]byte) *part {
 	p := c.previous[key]
 	if p == nil {
