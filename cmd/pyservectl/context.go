@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/control/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -195,6 +196,6 @@ func (s *settings) printContext(out io.Writer, c *identity.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = out.Write(data)
+	_, err = terminal.Verbatim(out).Write(data)
 	return err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/convert"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
@@ -50,7 +51,7 @@ could not be read.`,
 			if s.output.Structured() {
 				err = s.output.Print(cmd.OutOrStdout(), convertedJSON(result))
 			} else {
-				_, err = cmd.OutOrStdout().Write(result.Document)
+				_, err = terminal.Verbatim(cmd.OutOrStdout()).Write(result.Document)
 			}
 			if err == nil && len(result.Findings)+len(problems) > 0 {
 				return report.ErrNegative

@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/upload"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/source"
@@ -266,7 +267,7 @@ Editors with the YAML language server use it if the config starts with this line
 		Example: `  pyservectl schema > config.schema.json`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := cmd.OutOrStdout().Write(config.Schema())
+			_, err := terminal.Verbatim(cmd.OutOrStdout()).Write(config.Schema())
 			return err
 		},
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -45,7 +46,7 @@ Exit code 1 means that no config has enabled ssl.local_ca.`,
 				return s.output.Show(cmd.OutOrStdout(), output.View{
 					Value: value, Names: []string{name},
 					Table: func(out io.Writer) error {
-						_, err := out.Write(m.GetCertificate())
+						_, err := terminal.Verbatim(out).Write(m.GetCertificate())
 						return err
 					},
 				})

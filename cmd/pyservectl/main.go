@@ -23,6 +23,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/cmd/internal/manual"
 	"github.com/pyserve/pyserve/cmd/internal/release"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/config/visible"
 )
 
@@ -50,7 +51,7 @@ func main() {
 	case errors.Is(err, report.ErrNegative):
 		os.Exit(exitNegative)
 	}
-	fmt.Fprintln(os.Stderr, "pyservectl:", visible.Text(arguments.Hide(err, os.Args[1:]).Error()))
+	fmt.Fprintln(terminal.Fit(os.Stderr), "pyservectl:", visible.Text(arguments.Hide(err, os.Args[1:]).Error()))
 	os.Exit(exitFailure)
 }
 
@@ -105,6 +106,7 @@ Exit codes:
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
+			s.fitOutput(cmd)
 			for _, name := range arguments.Repeated(cmd) {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is given more than once; using the last value\n", name)
 			}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -104,7 +106,7 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client.Conn, o topFlags
 			return report.PrintTop(s.output, out, top)
 		}
 		s.output.StartScreen(out, *first)
-		if err := report.PrintTopScreen(s.output, out, top, output.Width(out)); err != nil {
+		if err := report.PrintTopScreen(s.output, out, top, cmp.Or(terminal.Width(out), 80)); err != nil {
 			return err
 		}
 		before = after

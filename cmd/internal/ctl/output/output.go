@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 	"gopkg.in/yaml.v3"
 
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/config/visible"
 )
 
@@ -125,14 +126,24 @@ func Printable(text string) string {
 	}, visible.Text(strings.ReplaceAll(text, "\r\n", "\n")))
 }
 
-// Table prints aligned columns. An empty cell is shown as "-", unless it is the last of its row.
+// Table prints aligned columns. An empty cell is shown as "-", unless it is the last of its row. On a terminal,
+// the table fits the width; see [terminal.Table].
 func Table(to io.Writer, head []string, rows [][]string) error {
+	for _, row := range rows {
+		for i, cell := range row {
+			row[i] = Printable(cell)
+		}
+	}
+	if width := terminal.Width(to); width > 0 {
+		_, err := io.WriteString(terminal.Verbatim(to), terminal.Table(head, rows, width))
+		return err
+	}
+
 	var out bytes.Buffer
 	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, strings.Join(head, "\t"))
 	for _, row := range rows {
 		for i, cell := range row {
-			row[i] = Printable(cell)
 			if cell == "" && i < len(row)-1 {
 				row[i] = "-"
 			}
@@ -178,6 +189,9 @@ func IsTerminal(stream any) bool {
 	if checked, ok := stream.(*CheckedWriter); ok {
 		stream = checked.To
 	}
+	if w, ok := stream.(io.Writer); ok {
+		stream = terminal.Verbatim(w)
+	}
 	file, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(file.Fd()))
 }
@@ -195,6 +209,9 @@ func (o *CheckedWriter) Write(p []byte) (int, error) {
 	}
 	return n, err
 }
+
+// Unwrap lets package terminal find the underlying writer.
+func (o *CheckedWriter) Unwrap() io.Writer { return o.To }
 
 // Painter colors text if the output is a terminal and NO_COLOR is unset (no-color.org).
 type Painter bool

@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/outputtest"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -229,13 +230,16 @@ func TestApplyJSON(t *testing.T) {
 
 func TestApplyRedrawsNodesOnTerminal(t *testing.T) {
 	var out bytes.Buffer
-	v := newApplyView(&out, io.Discard, "f", false)
+	v := newApplyView(terminal.Fixed(&out, 20), io.Discard, "f", false)
 	v.live = true
 	v.handle(nodeEvent("n1", offered, ""))
-	v.handle(nodeEvent("n2", offered, ""))
+	v.handle(nodeEvent("n2", offered, "two rows"))
 	v.handle(nodeEvent("n1", committed, ""))
-	want := "\r\x1b[2Knode n1: offered\n\x1b[1A\r\x1b[2Knode n1: offered\n\r\x1b[2Knode n2: " +
-		"offered\n\x1b[2A\r\x1b[2Knode n1: serving\n\r\x1b[2Knode n2: offered\n"
+
+	const erase, n2 = "\x1b[1A\r\x1b[2K", "node n2: offered:\n  two rows\n"
+	want := "node n1: offered\n" +
+		erase + "node n1: offered\n" + n2 +
+		erase + erase + erase + "node n1: serving\n" + n2
 	if out.String() != want {
 		t.Errorf("drew %q", out.String())
 	}

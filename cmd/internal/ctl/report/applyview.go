@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/config/source"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -26,11 +27,11 @@ type ApplyView struct {
 	live        bool
 	paint       output.Painter
 	result      applyOutput
-	drawn       int             // number of node lines on the terminal
+	drawn       int             // screen rows of the node lines
 	seen        map[string]bool // problems and changes shown before a retry; nil until the first retry
 	started     bool
 	printed     time.Time // when the wave status was last printed
-	waveLines   int       // line count of the last wave status
+	waveLines   int       // screen rows of the last wave status
 	onWaves     func()    // called on the first wave event; may be nil
 }
 
@@ -159,15 +160,11 @@ func (v *ApplyView) rollout(m *operatorv1.RolloutStatus) {
 		now.State == operatorv1.RolloutRegressed || sameWave && !v.live && time.Since(v.printed) < repeatWaves {
 		return
 	}
-	lines := rolloutLines(m)
-	text := strings.Join(lines, "\n")
-	if v.live && now.State != operatorv1.RolloutDone { // disable wrapping, which would break the redraw
-		text = "\x1b[?7l" + text + "\x1b[?7h"
-	}
+	text := strings.Join(rolloutLines(m), "\n")
 	if sameWave && v.live {
-		fmt.Fprint(v.out, strings.Repeat("\x1b[1A\r\x1b[2K", v.waveLines))
+		v.erase(v.waveLines)
 	}
-	v.printed, v.waveLines = time.Now(), len(lines)
+	v.printed, v.waveLines = time.Now(), terminal.Height(v.out, text)
 	fmt.Fprintln(v.out, text)
 }
 
@@ -203,13 +200,18 @@ func (v *ApplyView) record(n NodeProgress) {
 
 // redraw replaces the node lines on the terminal.
 func (v *ApplyView) redraw() {
-	if v.drawn > 0 {
-		fmt.Fprintf(v.out, "\x1b[%dA", v.drawn)
-	}
+	v.erase(v.drawn)
+	v.drawn = 0
 	for _, n := range v.result.Nodes {
-		fmt.Fprintf(v.out, "\r\x1b[2K%s\n", v.line(n))
+		line := v.line(n)
+		fmt.Fprintln(v.out, line)
+		v.drawn += terminal.Height(v.out, line)
 	}
-	v.drawn = len(v.result.Nodes)
+}
+
+// erase removes the last rows from the screen.
+func (v *ApplyView) erase(rows int) {
+	fmt.Fprint(v.out, strings.Repeat("\x1b[1A\r\x1b[2K", rows))
 }
 
 func (v *ApplyView) line(n NodeProgress) string {

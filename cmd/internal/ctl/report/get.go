@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -61,7 +62,7 @@ func GetConfig(ctx context.Context, c *client.Conn, wanted uint64) (output.View,
 		Value: map[string]any{"revision": revision, "digest": digest, "document": document.String()},
 		Names: []string{strconv.FormatUint(revision, 10)},
 		Table: func(out io.Writer) error {
-			_, err := out.Write(document.Bytes())
+			_, err := terminal.Verbatim(out).Write(document.Bytes())
 			return err
 		},
 	}, nil

@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 )
 
 // Top is the JSON output of top. Rates are per second.
@@ -96,7 +97,7 @@ func PrintTopScreen(f output.Format, out io.Writer, t Top, width int) error {
 	for _, n := range t.Nodes {
 		rows = append(rows, n.row()[:len(head)])
 		if n.Note != "" {
-			notes = append(notes, output.Shorten(output.Printable(n.Name+": "+n.Note), width))
+			notes = append(notes, terminal.Shorten(output.Printable(n.Name+": "+n.Note), width))
 		}
 	}
 	table := func(out io.Writer, head []string, rows [][]string) error {

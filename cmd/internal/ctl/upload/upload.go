@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	"github.com/pyserve/pyserve/config/site"
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
@@ -114,7 +115,11 @@ func (p *progress) add(n int) {
 		return
 	}
 	p.clear()
-	fmt.Fprintf(p.out, "uploading %s: %s of %s (%d%%)", p.name, size(p.sent), size(p.total), 100*p.sent/p.total)
+	line := fmt.Sprintf("uploading %s: %s of %s (%d%%)", p.name, size(p.sent), size(p.total), 100*p.sent/p.total)
+	if width := terminal.Width(p.out); width > 0 {
+		line = terminal.Shorten(line, width) // clear erases only one row
+	}
+	fmt.Fprint(p.out, line)
 	if p.shown, p.drawn = time.Now(), p.terminal; !p.terminal {
 		fmt.Fprintln(p.out)
 	}
