@@ -70,7 +70,10 @@ func (x *ListProblemsRequest) GetLimit() uint32 {
 type ListProblemsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by severity, and then by the number of requests affected.
-	Findings      []*Finding `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`
+	Findings []*Finding `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`
+	// One entry per cause, in the same order. Each is the worst finding with that cause, except that its title,
+	// evidence, effects, advice and command describe them all. Control nodes before 0.5.0 send none.
+	Incidents     []*Finding `protobuf:"bytes,2,rep,name=incidents,proto3" json:"incidents,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -112,6 +115,13 @@ func (x *ListProblemsResponse) GetFindings() []*Finding {
 	return nil
 }
 
+func (x *ListProblemsResponse) GetIncidents() []*Finding {
+	if x != nil {
+		return x.Incidents
+	}
+	return nil
+}
+
 // Finding is a problem of a running cluster, or a notice.
 type Finding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -134,13 +144,25 @@ type Finding struct {
 	// The affected routes, and the backend of an endpoint.
 	Routes  []string `protobuf:"bytes,10,rep,name=routes,proto3" json:"routes,omitempty"`
 	Backend string   `protobuf:"bytes,11,opt,name=backend,proto3" json:"backend,omitempty"`
-	// The revision that became active shortly before it began, if any, and the command that undoes that revision.
+	// The recent revision that can have caused it, if any, and the command that undoes that revision or deploy.
 	Revision uint64 `protobuf:"varint,12,opt,name=revision,proto3" json:"revision,omitempty"`
 	Undo     string `protobuf:"bytes,13,opt,name=undo,proto3" json:"undo,omitempty"`
 	// If nonzero, this entry only counts the findings of its kind that exceed the limit.
 	Omitted uint32 `protobuf:"varint,14,opt,name=omitted,proto3" json:"omitted,omitempty"`
-	// For an endpoint: its condition in a few words, such as "unhealthy" or "40% errors".
-	State         string `protobuf:"bytes,15,opt,name=state,proto3" json:"state,omitempty"`
+	// The subject's condition in a few words, such as "unhealthy" or "40% errors", or the phase of a change.
+	State string `protobuf:"bytes,15,opt,name=state,proto3" json:"state,omitempty"`
+	// The parts of detail: what was observed, what to do, and the next command, which the advice introduces.
+	Evidence string `protobuf:"bytes,16,opt,name=evidence,proto3" json:"evidence,omitempty"`
+	Advice   string `protobuf:"bytes,17,opt,name=advice,proto3" json:"advice,omitempty"`
+	Command  string `protobuf:"bytes,18,opt,name=command,proto3" json:"command,omitempty"`
+	// The service whose deploy is running, or can have caused it.
+	Service string `protobuf:"bytes,19,opt,name=service,proto3" json:"service,omitempty"`
+	// Describes the revision or deploy that can have caused it, and introduces undo.
+	Change string `protobuf:"bytes,20,opt,name=change,proto3" json:"change,omitempty"`
+	// For an incident: its other findings, one line per kind.
+	Effects []string `protobuf:"bytes,21,rep,name=effects,proto3" json:"effects,omitempty"`
+	// For a change in progress: the old and the new version.
+	Versions      []*VersionTraffic `protobuf:"bytes,22,rep,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -280,15 +302,120 @@ func (x *Finding) GetState() string {
 	return ""
 }
 
+func (x *Finding) GetEvidence() string {
+	if x != nil {
+		return x.Evidence
+	}
+	return ""
+}
+
+func (x *Finding) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+func (x *Finding) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *Finding) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Finding) GetChange() string {
+	if x != nil {
+		return x.Change
+	}
+	return ""
+}
+
+func (x *Finding) GetEffects() []string {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+func (x *Finding) GetVersions() []*VersionTraffic {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+// VersionTraffic is the recent traffic of one side of a deploy, a rollout or a watch.
+type VersionTraffic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The members, or the revision.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Unset if unknown. Latency is the highest of the members, nodes or routes.
+	Rates         *Rates `protobuf:"bytes,2,opt,name=rates,proto3" json:"rates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VersionTraffic) Reset() {
+	*x = VersionTraffic{}
+	mi := &file_pyserve_operator_v1_problems_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VersionTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VersionTraffic) ProtoMessage() {}
+
+func (x *VersionTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_problems_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VersionTraffic.ProtoReflect.Descriptor instead.
+func (*VersionTraffic) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_problems_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VersionTraffic) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *VersionTraffic) GetRates() *Rates {
+	if x != nil {
+		return x.Rates
+	}
+	return nil
+}
+
 var File_pyserve_operator_v1_problems_proto protoreflect.FileDescriptor
 
 const file_pyserve_operator_v1_problems_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/operator/v1/problems.proto\x12\x13pyserve.operator.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"+\n" +
+	"\"pyserve/operator/v1/problems.proto\x12\x13pyserve.operator.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!pyserve/operator/v1/traffic.proto\"+\n" +
 	"\x13ListProblemsRequest\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"P\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"\x8c\x01\n" +
 	"\x14ListProblemsResponse\x128\n" +
-	"\bfindings\x18\x01 \x03(\v2\x1c.pyserve.operator.v1.FindingR\bfindings\"\x93\x03\n" +
+	"\bfindings\x18\x01 \x03(\v2\x1c.pyserve.operator.v1.FindingR\bfindings\x12:\n" +
+	"\tincidents\x18\x02 \x03(\v2\x1c.pyserve.operator.v1.FindingR\tincidents\"\xee\x04\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12\x1a\n" +
@@ -305,7 +432,17 @@ const file_pyserve_operator_v1_problems_proto_rawDesc = "" +
 	"\brevision\x18\f \x01(\x04R\brevision\x12\x12\n" +
 	"\x04undo\x18\r \x01(\tR\x04undo\x12\x18\n" +
 	"\aomitted\x18\x0e \x01(\rR\aomitted\x12\x14\n" +
-	"\x05state\x18\x0f \x01(\tR\x05stateBAZ?github.com/pyserve/pyserve/proto/pyserve/operator/v1;operatorv1b\x06proto3"
+	"\x05state\x18\x0f \x01(\tR\x05state\x12\x1a\n" +
+	"\bevidence\x18\x10 \x01(\tR\bevidence\x12\x16\n" +
+	"\x06advice\x18\x11 \x01(\tR\x06advice\x12\x18\n" +
+	"\acommand\x18\x12 \x01(\tR\acommand\x12\x18\n" +
+	"\aservice\x18\x13 \x01(\tR\aservice\x12\x16\n" +
+	"\x06change\x18\x14 \x01(\tR\x06change\x12\x18\n" +
+	"\aeffects\x18\x15 \x03(\tR\aeffects\x12?\n" +
+	"\bversions\x18\x16 \x03(\v2#.pyserve.operator.v1.VersionTrafficR\bversions\"V\n" +
+	"\x0eVersionTraffic\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
+	"\x05rates\x18\x02 \x01(\v2\x1a.pyserve.operator.v1.RatesR\x05ratesBAZ?github.com/pyserve/pyserve/proto/pyserve/operator/v1;operatorv1b\x06proto3"
 
 var (
 	file_pyserve_operator_v1_problems_proto_rawDescOnce sync.Once
@@ -319,21 +456,26 @@ func file_pyserve_operator_v1_problems_proto_rawDescGZIP() []byte {
 	return file_pyserve_operator_v1_problems_proto_rawDescData
 }
 
-var file_pyserve_operator_v1_problems_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_pyserve_operator_v1_problems_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_pyserve_operator_v1_problems_proto_goTypes = []any{
 	(*ListProblemsRequest)(nil),   // 0: pyserve.operator.v1.ListProblemsRequest
 	(*ListProblemsResponse)(nil),  // 1: pyserve.operator.v1.ListProblemsResponse
 	(*Finding)(nil),               // 2: pyserve.operator.v1.Finding
-	(*timestamppb.Timestamp)(nil), // 3: google.protobuf.Timestamp
+	(*VersionTraffic)(nil),        // 3: pyserve.operator.v1.VersionTraffic
+	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+	(*Rates)(nil),                 // 5: pyserve.operator.v1.Rates
 }
 var file_pyserve_operator_v1_problems_proto_depIdxs = []int32{
 	2, // 0: pyserve.operator.v1.ListProblemsResponse.findings:type_name -> pyserve.operator.v1.Finding
-	3, // 1: pyserve.operator.v1.Finding.since:type_name -> google.protobuf.Timestamp
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	2, // 1: pyserve.operator.v1.ListProblemsResponse.incidents:type_name -> pyserve.operator.v1.Finding
+	4, // 2: pyserve.operator.v1.Finding.since:type_name -> google.protobuf.Timestamp
+	3, // 3: pyserve.operator.v1.Finding.versions:type_name -> pyserve.operator.v1.VersionTraffic
+	5, // 4: pyserve.operator.v1.VersionTraffic.rates:type_name -> pyserve.operator.v1.Rates
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_problems_proto_init() }
@@ -341,13 +483,14 @@ func file_pyserve_operator_v1_problems_proto_init() {
 	if File_pyserve_operator_v1_problems_proto != nil {
 		return
 	}
+	file_pyserve_operator_v1_traffic_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_problems_proto_rawDesc), len(file_pyserve_operator_v1_problems_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
