@@ -48,26 +48,25 @@ func BenchmarkLine(b *testing.B) {
 	}{{"text", Text}, {"json", JSON}} {
 		b.Run(c.name, func(b *testing.B) {
 			e := typicalEntry()
-			encoded, lines, f := e.encode(nil, defaultMaxValue), make([]byte, 0, 4096), newFormatter(c.format, nil)
-			var r record
+			f := newFormatter(c.format, nil, defaultMaxValue)
+			var buf lineBuffer
 			b.ReportAllocs()
 			for b.Loop() {
-				r.decode(encoded)
-				lines = f.append(lines[:0], &r)
+				f.format(&buf, &e)
 			}
-			b.SetBytes(int64(len(lines)))
+			b.SetBytes(int64(len(buf.line)))
 		})
 	}
 }
 
 // BenchmarkQueue measures the queue without formatting.
 func BenchmarkQueue(b *testing.B) {
-	l := &Log{maxValue: defaultMaxValue}
-	l.queue.init(1 << 16)
+	l := newIdleLog(Options{}.withDefaults())
 	e := typicalEntry()
+	text := []byte(line(&e, JSON, defaultMaxValue))
 	b.ReportAllocs()
 	for b.Loop() {
-		l.Log(&e)
+		l.enqueue(text)
 		if _, ok := l.queue.next(); !ok {
 			b.Fatal("no record")
 		}

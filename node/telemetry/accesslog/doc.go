@@ -1,5 +1,5 @@
-// Package accesslog writes the access log: one line for each request. Log copies an entry into a queue and returns; a
-// background goroutine formats and writes the lines. Log neither blocks nor allocates. If the queue is full or a write fails,
+// Package accesslog writes the access log: one line for each request. Log formats an entry, queues the line and returns; a
+// background goroutine writes the lines. Log neither blocks nor, normally, allocates. If the queue is full or a write fails,
 // entries are dropped and counted. A slow or full disk costs log lines, never a request.
 //
 // The package does not decide which requests are logged, and it exports no metrics itself: see [Log.Dropped] and

@@ -1,14 +1,12 @@
 package accesslog
 
 import (
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 	"unsafe"
 )
 
@@ -67,11 +65,8 @@ const (
 	clientKind
 )
 
-// maxFields is an upper bound for len(fields).
-const maxFields = 64
-
-// fields lists the fields of Entry in order. textOffsets lists the offsets of the strings and byte slices.
-var fields, textOffsets = func() (all []field, texts []uintptr) {
+// fields lists the fields of Entry in order.
+var fields = func() (all []field) {
 	kinds := map[reflect.Type]kind{
 		reflect.TypeFor[string](): textKind, reflect.TypeFor[[]byte](): textKind,
 		reflect.TypeFor[int](): intKind, reflect.TypeFor[int64](): int64Kind, reflect.TypeFor[time.Duration](): durationKind,
@@ -83,11 +78,8 @@ var fields, textOffsets = func() (all []field, texts []uintptr) {
 			panic("accesslog: Entry." + f.Name + " has an unsupported type or no log tag")
 		}
 		all = append(all, field{f.Tag.Get("log"), kind, f.Offset})
-		if kind == textKind {
-			texts = append(texts, f.Offset)
-		}
 	}
-	return all, texts
+	return all
 }()
 
 // load returns the field of e at an offset, without the cost of reflection. A []byte may be loaded as a string, since both
@@ -119,133 +111,4 @@ func ParseFields(names []string) error {
 		}
 	}
 	return nil
-}
-
-// A record is the binary form of a queued entry: the time, the client address and its zone, and then the other fields as
-// 8-byte numbers and length-prefixed values.
-var (
-	recordValues = 1 + len(textOffsets)
-	recordFixed  = 2*8 + 1 + 16 + (len(fields)-len(textOffsets)-2)*8 + recordValues*2
-)
-
-// truncatedFlag is set in the length of a truncated value. No valid length reaches this bit.
-const truncatedFlag = 1 << 15
-
-// Address family in a record.
-const (
-	noAddress = iota
-	ipv4
-	ipv6
-)
-
-// size returns an upper bound for the number of bytes that encode appends.
-func (e *Entry) size(limit int) int {
-	size := recordFixed + min(len(e.Client.Zone()), limit)
-	for _, offset := range textOffsets {
-		size += min(len(load[string](e, offset)), limit)
-	}
-	return size
-}
-
-// encode appends e to b, truncating values longer than limit.
-func (e *Entry) encode(b []byte, limit int) []byte {
-	b = binary.LittleEndian.AppendUint64(b, uint64(e.Time.Unix()))
-	b = binary.LittleEndian.AppendUint64(b, uint64(e.Time.Nanosecond()))
-	b = appendValue(appendAddress(b, e.Client), e.Client.Zone(), limit)
-	for i := range fields {
-		switch f := &fields[i]; f.kind {
-		case textKind:
-			b = appendValue(b, load[string](e, f.offset), limit)
-		case intKind:
-			b = binary.LittleEndian.AppendUint64(b, uint64(load[int](e, f.offset)))
-		case int64Kind, durationKind:
-			b = binary.LittleEndian.AppendUint64(b, uint64(load[int64](e, f.offset)))
-		}
-	}
-	return b
-}
-
-func appendAddress(b []byte, a netip.Addr) []byte {
-	kind := byte(noAddress)
-	switch a = a.Unmap(); {
-	case a.Is4():
-		kind = ipv4
-	case a.Is6():
-		kind = ipv6
-	}
-	b = append(b, kind)
-	if kind == noAddress {
-		return append(b, make([]byte, 16)...)
-	}
-	bytes := a.As16()
-	return append(b, bytes[:]...)
-}
-
-func appendValue(b []byte, v string, limit int) []byte {
-	if len(v) <= limit {
-		b = binary.LittleEndian.AppendUint16(b, uint16(len(v)))
-		return append(b, v...)
-	}
-	end := truncateAt(v, limit)
-	b = binary.LittleEndian.AppendUint16(b, uint16(end)|truncatedFlag)
-	return append(b, v[:end]...)
-}
-
-// truncateAt returns limit, reduced by up to three bytes to avoid splitting a rune.
-func truncateAt(v string, limit int) int {
-	end := limit
-	for end > 0 && end > limit-utf8.UTFMax+1 && !utf8.RuneStart(v[end]) {
-		end--
-	}
-	if v[end] < utf8.RuneSelf || !utf8.RuneStart(v[end]) {
-		return limit // no valid character crosses the limit
-	}
-	return end
-}
-
-// record is a decoded entry. Its values point into the queue.
-type record struct {
-	seconds, nanoseconds int64
-	client               netip.Addr // without its zone
-	zone                 value
-	values               [maxFields]value // parallel to fields
-}
-
-// value is a text or a number.
-type value struct {
-	bytes     []byte
-	truncated bool
-	number    int64
-}
-
-func (r *record) decode(b []byte) {
-	r.seconds, r.nanoseconds = int64(binary.LittleEndian.Uint64(b)), int64(binary.LittleEndian.Uint64(b[8:]))
-	r.client = decodeAddress(b[16], [16]byte(b[17:33]))
-	b = r.zone.decodeText(b[33:])
-	for i := range fields {
-		switch fields[i].kind {
-		case textKind:
-			b = r.values[i].decodeText(b)
-		case intKind, int64Kind, durationKind:
-			r.values[i].number, b = int64(binary.LittleEndian.Uint64(b)), b[8:]
-		}
-	}
-}
-
-// decodeText reads the output of appendValue, and returns the rest of b.
-func (v *value) decodeText(b []byte) []byte {
-	length := binary.LittleEndian.Uint16(b)
-	end := 2 + int(length&^truncatedFlag)
-	v.bytes, v.truncated = b[2:end], length&truncatedFlag != 0
-	return b[end:]
-}
-
-func decodeAddress(kind byte, bytes [16]byte) netip.Addr {
-	switch kind {
-	case ipv4:
-		return netip.AddrFrom16(bytes).Unmap()
-	case ipv6:
-		return netip.AddrFrom16(bytes)
-	}
-	return netip.Addr{}
 }

@@ -265,8 +265,7 @@ func TestPartialLineIsDroppedAtRotation(t *testing.T) {
 	f := openFile(t, path)
 	d := &disk{}
 	d.fill(10, errFull)
-	l := &Log{maxValue: 100}
-	l.queue.init(64)
+	l := newIdleLog(small(d).withDefaults())
 	w := newWriter(l, Options{Writer: d}.withDefaults())
 	logTarget(l, "/partial")
 	w.drain()

@@ -40,16 +40,23 @@ var unescaped, unescapedInWord = func() (quoted, word [256]bool) {
 
 // timeCache caches the last formatted timestamp, because many entries fall within the same second.
 type timeCache struct {
-	layout string
 	second int64
 	text   []byte // empty before the first use
 }
 
-func (c *timeCache) append(dst []byte, second int64) []byte {
-	if len(c.text) == 0 || second != c.second {
-		c.text, c.second = time.Unix(second, 0).UTC().AppendFormat(c.text[:0], c.layout), second
+// append appends t without its fraction of a second. All calls must have the same layout.
+func (c *timeCache) append(dst []byte, t time.Time, layout string) []byte {
+	if len(c.text) == 0 || t.Unix() != c.second {
+		c.text = t.UTC().AppendFormat(c.text[:0], layout)
+		c.second = t.Unix()
 	}
 	return append(dst, c.text...)
+}
+
+// lineBuffer is the mutable state for formatting a line. It must be used with only one formatter.
+type lineBuffer struct {
+	line []byte
+	time timeCache
 }
 
 // textLayout is the fixed part of a Text line. The other fields follow as name=value pairs, unless they are empty or zero.
@@ -58,13 +65,13 @@ const textLayout = `{client} - {user} [{time}] "{method} {target} {proto}" {stat
 	`upstream_took={upstream_took} received={received} retries={retries} part={part} grpc_status={grpc_status} ` +
 	`listener={listener} trace_id={trace_id}`
 
-// formatter formats records as lines. It is not safe for concurrent use.
+// formatter formats entries as lines. It is immutable.
 type formatter struct {
-	timeCache timeCache
-	json      bool
-	combined  bool // the line starts with textLayout
-	columns   []column
-	end       string
+	maxValue int // see Options.MaxValue
+	json     bool
+	combined bool // the line starts with textLayout
+	columns  []column
+	end      string
 }
 
 // column is a field in a line.
@@ -72,16 +79,38 @@ type column struct {
 	prefix   string // the literal text before the value
 	index    int    // in fields
 	kind     kind
+	offset   uintptr    // in Entry
 	allowed  *[256]bool // the bytes that Text does not escape
 	optional bool
 }
 
-var statusField, backendField, endpointField = fieldIndex("status"), fieldIndex("backend"), fieldIndex("endpoint")
+func newColumn(prefix string, index int) column {
+	f := fields[index]
+	return column{prefix: prefix, index: index, kind: f.kind, offset: f.offset, allowed: &unescapedInWord}
+}
+
+// number returns the value of a numeric column.
+func (c *column) number(e *Entry) int64 {
+	if c.kind == intKind {
+		return int64(load[int](e, c.offset))
+	}
+	return load[int64](e, c.offset)
+}
+
+// isEmpty reports whether an optional column has nothing to show.
+func (c *column) isEmpty(e *Entry) bool {
+	if c.kind != textKind {
+		return c.number(e) == 0
+	}
+	return load[string](e, c.offset) == "" || c.index == endpointField && e.Endpoint == e.Backend
+}
+
+var statusField, endpointField = fieldIndex("status"), fieldIndex("endpoint")
 
 // newFormatter returns a formatter for the named fields, or for the format's defaults. Text with explicit field names
 // produces name=value pairs.
-func newFormatter(format Format, names []string) formatter {
-	f := formatter{timeCache: timeCache{layout: jsonTime}, json: format == JSON}
+func newFormatter(format Format, names []string, maxValue int) formatter {
+	f := formatter{maxValue: maxValue, json: format == JSON}
 	layout := textLayout
 	switch {
 	case f.json && len(names) == 0:
@@ -91,12 +120,12 @@ func newFormatter(format Format, names []string) formatter {
 	case len(names) > 0:
 		layout = pairsLayout(names)
 	default:
-		f.combined, f.timeCache.layout = true, textTime
+		f.combined = true
 	}
 	start := 0
 	for _, m := range regexp.MustCompile(`\{(\w+)\}`).FindAllStringSubmatchIndex(layout, -1) {
 		i := fieldIndex(layout[m[2]:m[3]])
-		c := column{prefix: layout[start:m[0]], index: i, kind: fields[i].kind, allowed: &unescapedInWord}
+		c := newColumn(layout[start:m[0]], i)
 		if start = m[1]; strings.HasSuffix(c.prefix, `"`) && strings.HasPrefix(layout[start:], `"`) {
 			c.allowed = &unescaped
 		}
@@ -105,7 +134,9 @@ func newFormatter(format Format, names []string) formatter {
 	f.end = layout[start:] + "\n"
 	for i, field := range fields {
 		if f.combined && !strings.Contains(layout, "{"+field.name+"}") {
-			f.columns = append(f.columns, column{" " + field.name + "=", i, field.kind, &unescapedInWord, true})
+			c := newColumn(" "+field.name+"=", i)
+			c.optional = true
+			f.columns = append(f.columns, c)
 		}
 	}
 	return f
@@ -135,47 +166,79 @@ func placeholder(name string, quoted ...kind) string {
 	return "{" + name + "}"
 }
 
-func (f *formatter) append(dst []byte, r *record) []byte {
+// format returns the line for e, which is valid until buf is used again.
+func (f *formatter) format(buf *lineBuffer, e *Entry) []byte {
+	dst := buf.line[:0]
 	for i := range f.columns {
 		c := &f.columns[i]
-		v := &r.values[c.index]
-		if c.optional && (len(v.bytes) == 0 && v.number == 0 ||
-			c.index == endpointField && string(v.bytes) == string(r.values[backendField].bytes)) {
+		if c.optional && c.isEmpty(e) {
 			continue
 		}
+
 		dst = append(dst, c.prefix...)
 		switch {
-		case c.kind == textKind && f.json:
-			dst = appendJSON(dst, v)
 		case c.kind == textKind:
-			dst = appendText(dst, v, c.allowed)
+			dst = f.appendValue(dst, load[string](e, c.offset), c.allowed)
 		case c.kind == durationKind:
-			dst = appendSeconds(dst, time.Duration(v.number))
+			dst = appendSeconds(dst, time.Duration(c.number(e)))
 		case c.kind == timeKind && f.combined:
-			dst = f.timeCache.append(dst, r.seconds)
+			dst = buf.time.append(dst, e.Time, textTime)
 		case c.kind == timeKind:
-			dst = append(appendFraction(f.timeCache.append(dst, r.seconds), r.nanoseconds/1000), 'Z')
-		case c.kind == clientKind && f.json:
-			dst = appendJSONClient(dst, r)
+			dst = buf.time.append(dst, e.Time, jsonTime)
+			dst = append(appendFraction(dst, int64(e.Time.Nanosecond()/1000)), 'Z')
 		case c.kind == clientKind:
-			dst = appendTextClient(dst, r)
+			dst = f.appendClient(dst, e.Client.Unmap())
 		case c.index == statusField && f.combined:
-			dst = appendStatus(dst, v.number)
+			dst = appendStatus(dst, c.number(e))
 		default:
-			dst = strconv.AppendInt(dst, v.number, 10)
+			dst = strconv.AppendInt(dst, c.number(e), 10)
 		}
 	}
-	return append(dst, f.end...)
+	buf.line = append(dst, f.end...)
+	return buf.line
 }
 
-// appendTextClient appends the client address. It escapes the zone, which is an arbitrary interface name.
-func appendTextClient(dst []byte, r *record) []byte {
-	if !r.client.IsValid() {
-		return append(dst, '-')
+// appendValue appends v, escaped and truncated. allowed marks the bytes that Text does not escape.
+func (f *formatter) appendValue(dst []byte, v string, allowed *[256]bool) []byte {
+	truncated := len(v) > f.maxValue
+	if truncated {
+		v = v[:truncateAt(v, f.maxValue)]
 	}
-	dst = r.client.AppendTo(dst)
-	if len(r.zone.bytes) > 0 {
-		dst = appendText(append(dst, '%'), &r.zone, &unescapedInWord)
+
+	switch {
+	case f.json:
+		dst = appendJSON(dst, v)
+	case v == "" && !truncated:
+		dst = append(dst, '-')
+	default:
+		dst = appendText(dst, v, allowed)
+	}
+	if truncated {
+		dst = append(dst, truncationMark...)
+	}
+	return dst
+}
+
+// truncateAt returns limit, reduced by up to three bytes to avoid splitting a rune.
+func truncateAt(v string, limit int) int {
+	end := limit
+	for end > 0 && end > limit-utf8.UTFMax+1 && !utf8.RuneStart(v[end]) {
+		end--
+	}
+	if v[end] < utf8.RuneSelf || !utf8.RuneStart(v[end]) {
+		return limit // no valid character crosses the limit
+	}
+	return end
+}
+
+// appendClient appends the client address. It escapes the zone, which is an arbitrary interface name.
+func (f *formatter) appendClient(dst []byte, client netip.Addr) []byte {
+	if !client.IsValid() {
+		return f.appendValue(dst, "", &unescapedInWord)
+	}
+	dst = client.WithZone("").AppendTo(dst)
+	if zone := client.Zone(); zone != "" {
+		dst = f.appendValue(append(dst, '%'), zone, &unescapedInWord)
 	}
 	return dst
 }
@@ -189,59 +252,39 @@ func appendStatus(dst []byte, status int64) []byte {
 }
 
 // appendText appends v, escaping bytes that are not in allowed.
-func appendText(dst []byte, v *value, allowed *[256]bool) []byte {
-	if len(v.bytes) == 0 && !v.truncated {
-		return append(dst, '-')
-	}
+func appendText(dst []byte, v string, allowed *[256]bool) []byte {
 	from := 0
-	for i, c := range v.bytes {
+	for i := range len(v) {
+		c := v[i]
 		if allowed[c] {
 			continue
 		}
-		dst = append(dst, v.bytes[from:i]...)
+		dst = append(dst, v[from:i]...)
 		dst = append(dst, '\\', 'x', hexDigits[c>>4], hexDigits[c&0xf])
 		from = i + 1
 	}
-	return appendTruncationMark(append(dst, v.bytes[from:]...), v)
-}
-
-func appendTruncationMark(dst []byte, v *value) []byte {
-	if v.truncated {
-		return append(dst, truncationMark...)
-	}
-	return dst
-}
-
-func appendJSONClient(dst []byte, r *record) []byte {
-	if r.client == (netip.Addr{}) {
-		return dst
-	}
-	dst = r.client.AppendTo(dst)
-	if len(r.zone.bytes) > 0 {
-		dst = appendJSON(append(dst, '%'), &r.zone)
-	}
-	return dst
+	return append(dst, v[from:]...)
 }
 
 // appendJSON appends v, escaping non-printable characters and those required by RFC 8259 section 7.
-func appendJSON(dst []byte, v *value) []byte {
+func appendJSON(dst []byte, v string) []byte {
 	from := 0
-	for i := 0; i < len(v.bytes); {
-		if unescaped[v.bytes[i]] {
+	for i := 0; i < len(v); {
+		if unescaped[v[i]] {
 			i++
 			continue
 		}
-		r, size := utf8.DecodeRune(v.bytes[i:])
+		r, size := utf8.DecodeRuneInString(v[i:])
 		if size > 1 && strconv.IsPrint(r) {
 			i += size
 			continue
 		}
-		dst = append(dst, v.bytes[from:i]...)
+		dst = append(dst, v[from:i]...)
 		dst = appendJSONRune(dst, r)
 		i += size
 		from = i
 	}
-	return appendTruncationMark(append(dst, v.bytes[from:]...), v)
+	return append(dst, v[from:]...)
 }
 
 // appendJSONRune escapes r, which is utf8.RuneError for invalid UTF-8.

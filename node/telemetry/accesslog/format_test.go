@@ -52,15 +52,13 @@ func TestJSONFormat(t *testing.T) {
 
 func TestChosenFields(t *testing.T) {
 	e := typicalEntry()
-	var r record
-	r.decode(e.encode(nil, 100))
 	names := []string{"status", "time", "client", "host", "took"}
 	for format, want := range map[Format]string{
 		Text: `status=200 time=2026-11-23T19:01:43.123456Z client=192.0.2.7 host="example.com" took=0.001234` + "\n",
 		JSON: `{"status":200,"time":"2026-11-23T19:01:43.123456Z","client":"192.0.2.7","host":"example.com","took":0.001234}` + "\n",
 	} {
-		f := newFormatter(format, names)
-		if got := string(f.append(nil, &r)); got != want {
+		f := newFormatter(format, names, 100)
+		if got := string(f.format(new(lineBuffer), &e)); got != want {
 			t.Errorf("\n%swant\n%s", got, want)
 		}
 	}
@@ -164,9 +162,10 @@ func TestStatusHasThreeDigits(t *testing.T) {
 }
 
 func TestTimeCache(t *testing.T) {
-	f := newFormatter(JSON, nil)
+	f := newFormatter(JSON, nil, 100)
+	var buf lineBuffer
 	for _, at := range []int64{1, 1, 2, 0, -1} {
-		got := string(f.append(nil, &record{seconds: at}))
+		got := string(f.format(&buf, &Entry{Time: time.Unix(at, 0)}))
 		if want := time.Unix(at, 0).UTC().Format(jsonTime); !strings.HasPrefix(got, `{"time":"`+want+`.000000Z"`) {
 			t.Errorf("%d: %s", at, got)
 		}
@@ -224,9 +223,6 @@ func FuzzEntry(f *testing.F) {
 			Received: sent ^ status, Sent: sent, Took: time.Duration(took),
 			UpstreamTook: time.Duration(sent), Route: route, Backend: backend, RequestID: id, UserAgent: agent, Referer: referer,
 			Class: class, Retries: int(took), Part: int(status), User: proto,
-		}
-		if size, encoded := e.size(limit), e.encode(nil, limit); len(encoded) > size {
-			t.Fatalf("size is %d, but encode appended %d bytes", size, len(encoded))
 		}
 		checkJSON(t, &e, limit)
 		checkText(t, &e, limit)

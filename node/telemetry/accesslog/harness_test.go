@@ -22,10 +22,8 @@ func typicalEntry() Entry {
 }
 
 func line(e *Entry, f Format, limit int) string {
-	var r record
-	r.decode(e.encode(make([]byte, 0, e.size(limit)), limit))
-	formatter := newFormatter(f, nil)
-	return string(formatter.append(nil, &r))
+	formatter := newFormatter(f, nil, limit)
+	return string(formatter.format(new(lineBuffer), e))
 }
 
 func newLog(t testing.TB, o Options) *Log {

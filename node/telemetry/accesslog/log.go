@@ -14,14 +14,14 @@ import (
 
 const (
 	defaultQueue          = 4 << 20
+	minQueue              = 8 << 10
 	maxQueue              = 1 << 30
 	defaultMaxValue       = 2048
 	maxMaxValue           = 16 << 10
 	defaultFlushInterval  = 100 * time.Millisecond
 	defaultReportInterval = time.Minute
-	// minEntries is the number of maximum-size entries that the queue must hold. It allows for up to one entry's
-	// worth of unused space where the ring wraps around.
-	minEntries = 4
+	// maxPooledLine is the capacity in bytes above which a line buffer is not reused.
+	maxPooledLine = 16 << 10
 	// Close gives up after closeStall without progress, or after closeTimeout.
 	closeStall, closeTimeout = 2 * time.Second, 10 * time.Second
 )
@@ -35,8 +35,8 @@ type Options struct {
 	// Fields lists the fields to log; see [ParseFields]. If nil, the format's defaults are used.
 	Fields []string
 	// Queue is the queue size in bytes, rounded up to a power of two. The queue must be large enough to buffer
-	// entries during slow writes; a typical entry takes 300 to 500 bytes. The default is 4 MiB and the maximum
-	// is 1 GiB.
+	// lines during slow writes; a typical line takes 350 to 700 bytes. The default is 4 MiB, the minimum 8 KiB
+	// and the maximum 1 GiB.
 	Queue int
 	// MaxValue is the length in bytes at which values are truncated. The default is 2048 and the maximum 16
 	// KiB.
@@ -70,7 +70,6 @@ func withDefault[T int | time.Duration](given, fallback T) T {
 
 // validate checks o, which must have its defaults applied.
 func (o Options) validate() error {
-	least := minEntries * (recordFixed + recordValues*o.MaxValue)
 	switch {
 	case o.Writer == nil:
 		return errors.New("accesslog: Options.Writer is required")
@@ -80,9 +79,8 @@ func (o Options) validate() error {
 		return fmt.Errorf("accesslog: Options.Fields: %w", ParseFields(o.Fields))
 	case o.MaxValue < 0 || o.MaxValue > maxMaxValue:
 		return fmt.Errorf("accesslog: Options.MaxValue is %d, want 0 to %d", o.MaxValue, maxMaxValue)
-	case o.Queue < least || o.Queue > maxQueue:
-		return fmt.Errorf("accesslog: Options.Queue is %d bytes, want %d to %d for MaxValue %d", o.Queue, least, maxQueue,
-			o.MaxValue)
+	case o.Queue < minQueue || o.Queue > maxQueue:
+		return fmt.Errorf("accesslog: Options.Queue is %d bytes, want %d to %d", o.Queue, minQueue, maxQueue)
 	case o.FlushInterval < 0:
 		return fmt.Errorf("accesslog: Options.FlushInterval is %v, want 0 or more", o.FlushInterval)
 	case o.ReportInterval < 0:
@@ -94,12 +92,14 @@ func (o Options) validate() error {
 // Log is an access log. It is safe for concurrent use.
 type Log struct {
 	queue      ring
-	maxValue   int
+	formatter  formatter
+	buffers    sync.Pool // holds *lineBuffer values
 	logger     *slog.Logger
-	halfFull   chan struct{} // signals that the queue is half full; capacity 1
-	reopen     chan struct{} // signals a Reopen call; capacity 1
-	overflowed atomic.Uint64 // entries dropped because the queue was full or closed
-	failed     atomic.Uint64 // entries dropped because a write failed
+	halfFull   chan struct{}   // signals that the queue is half full; capacity 1
+	reopen     chan struct{}   // signals a Reopen call; capacity 1
+	_          [blockSize]byte // separates the counters from the fields that every request reads
+	overflowed atomic.Uint64   // entries dropped because the queue was full or closed
+	failed     atomic.Uint64   // entries dropped because a write failed
 	written    atomic.Uint64
 
 	closing sync.Once
@@ -114,26 +114,40 @@ func New(o Options) (*Log, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	l := &Log{
-		maxValue: o.MaxValue, logger: o.Logger, halfFull: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
-		closed: make(chan struct{}), done: make(chan struct{}),
-	}
-	l.queue.init(1 << bits.Len(uint(o.Queue/blockSize-1)))
+	l := newIdleLog(o)
 	go newWriter(l, o).run()
 	return l, nil
 }
 
-// Log copies e into the queue. It neither blocks nor allocates. If the queue is full or the Log is closed,
-// the entry is dropped and counted.
+// newIdleLog returns a Log without a writer goroutine. o must have its defaults applied.
+func newIdleLog(o Options) *Log {
+	l := &Log{
+		formatter: newFormatter(o.Format, o.Fields, o.MaxValue), logger: o.Logger,
+		halfFull: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
+		closed: make(chan struct{}), done: make(chan struct{}),
+	}
+	l.buffers.New = func() any { return &lineBuffer{line: make([]byte, 0, 1024)} }
+	l.queue.init(1 << bits.Len(uint(o.Queue/blockSize-1)))
+	return l
+}
+
+// Log formats e and queues the line. It never blocks, and allocates only to grow a reused buffer. If the queue is full
+// or the Log is closed, the entry is dropped and counted.
 func (l *Log) Log(e *Entry) {
-	blocks := blocksFor(e.size(l.maxValue))
-	at, halfFull, ok := l.queue.reserve(blocks)
+	buf := l.buffers.Get().(*lineBuffer)
+	l.enqueue(l.formatter.format(buf, e))
+	if cap(buf.line) <= maxPooledLine {
+		l.buffers.Put(buf)
+	}
+}
+
+func (l *Log) enqueue(line []byte) {
+	at, halfFull, ok := l.queue.reserve(blocksFor(len(line)))
 	if !ok {
 		l.overflowed.Add(1)
 		return
 	}
-	e.encode(l.queue.bytes(at, blocks)[:0], l.maxValue)
-	l.queue.commit(at, blocks)
+	l.queue.commit(at, line)
 	if halfFull {
 		select {
 		case l.halfFull <- struct{}{}:

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"reflect"
 	"strings"
 	"sync"
 	"testing"
@@ -18,7 +19,7 @@ import (
 
 var errFull = errors.New("no space left on device")
 
-// small returns Options with an 8 KiB queue, which holds 16 logTarget entries.
+// small returns Options with an 8 KiB queue, which holds about 20 logTarget entries.
 func small(w io.Writer) Options { return Options{Writer: w, Queue: 8 << 10, MaxValue: 100} }
 
 func TestEntriesAreBatched(t *testing.T) {
@@ -315,21 +316,46 @@ func TestInvalidOptions(t *testing.T) {
 	}
 }
 
-func TestLongestEntryFitsSmallestQueue(t *testing.T) {
-	const limit = maxMaxValue
-	least := minEntries * (recordFixed + recordValues*limit)
-	d := &disk{}
-	l := newLog(t, Options{Writer: d, Queue: least, MaxValue: limit, Format: JSON})
-	long := bytes.Repeat([]byte{1}, limit+1)
-	e := Entry{
-		Method: long, Host: long, Target: long, Proto: string(long), Route: string(long), Backend: string(long), RequestID: long,
-		UserAgent: long, Referer: long, Class: string(long),
+// longestEntry returns an entry whose values are all too long, and expand sixfold in JSON.
+func longestEntry() *Entry {
+	long := reflect.ValueOf(strings.Repeat("\x01", defaultMaxValue+1))
+	e := new(Entry)
+	for i, f := range fields {
+		if v := reflect.ValueOf(e).Elem().Field(i); f.kind == textKind {
+			v.Set(long.Convert(v.Type()))
+		}
 	}
-	l.Log(&e)
-	l.Log(&e)
+	return e
+}
+
+func TestLongestLineFitsDefaultQueue(t *testing.T) {
+	d := &disk{}
+	l := newLog(t, Options{Writer: d, Format: JSON})
+	const entries = 8
+	for range entries {
+		l.Log(longestEntry())
+	}
 	closeLog(t, l)
-	if l.Written() != 2 {
-		t.Errorf("%d written", l.Written())
+	if want := strings.Repeat(line(longestEntry(), JSON, defaultMaxValue), entries); d.String() != want {
+		t.Errorf("wrote %d bytes, want %d identical lines with %d bytes", len(d.String()), entries, len(want))
+	}
+}
+
+func TestLineLargerThanQueueIsDropped(t *testing.T) {
+	l := newLog(t, Options{Writer: io.Discard, Format: JSON, Queue: minQueue})
+	l.Log(longestEntry())
+	logTarget(l, "/")
+	closeLog(t, l)
+	if l.Written() != 1 || l.Dropped() != 1 {
+		t.Errorf("%d written, %d dropped, want one each", l.Written(), l.Dropped())
+	}
+}
+
+func TestLargeLineBufferIsNotReused(t *testing.T) {
+	l := newIdleLog(Options{}.withDefaults())
+	l.Log(longestEntry())
+	if got := cap(l.buffers.Get().(*lineBuffer).line); got > maxPooledLine {
+		t.Errorf("pooled buffer has %d bytes, want at most %d", got, maxPooledLine)
 	}
 }
 
@@ -353,14 +379,11 @@ func TestFormattingDoesNotAllocate(t *testing.T) {
 	for _, format := range []Format{Text, JSON} {
 		e := typicalEntry()
 		e.UserAgent = []byte("\x00é\u2028\xff\"")
-		encoded, lines, f := e.encode(nil, 100), make([]byte, 0, 4096), newFormatter(format, nil)
-		var r record
-		second := int64(0)
+		f := newFormatter(format, nil, 100)
+		var buf lineBuffer
 		allocs := testing.AllocsPerRun(100, func() {
-			r.decode(encoded)
-			r.seconds = second
-			second++
-			lines = f.append(lines[:0], &r)
+			e.Time = e.Time.Add(time.Second)
+			f.format(&buf, &e)
 		})
 		if allocs != 0 {
 			t.Errorf("format %d: %v allocations", format, allocs)

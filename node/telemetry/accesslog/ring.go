@@ -11,7 +11,7 @@ const (
 	skipFlag = 1 << 31
 )
 
-// ring is a lock-free multi-producer, single-consumer queue. A producer reserves consecutive blocks, fills
+// ring is a lock-free multi-producer, single-consumer queue of lines. A producer reserves consecutive blocks, fills
 // them and commits them. The consumer reads in reservation order, so a producer suspended before its commit
 // delays the consumer, but delays other producers only once the ring is full.
 //
@@ -19,11 +19,13 @@ const (
 type ring struct {
 	head atomic.Uint64 // next position to reserve; advanced by producers
 	_    [blockSize - 8]byte
-	tail atomic.Uint64 // next position to read; advanced only by the consumer
+	tail atomic.Uint64 // first position in use; advanced by the consumer
+	_    [blockSize - 8]byte
+	read uint64 // next position to read; private to the consumer
 	_    [blockSize - 8]byte
 
 	// states has one element per block. The element for a committed record's first block holds the record's
-	// length in blocks; all others are 0.
+	// length in bytes; all others are 0.
 	states []atomic.Uint32
 	data   []byte
 	mask   uint64
@@ -58,20 +60,18 @@ func (r *ring) reserve(blocks uint64) (at uint64, halfFull, ok bool) {
 		}
 		if r.head.CompareAndSwap(head, end) {
 			if skip > 0 {
-				r.states[head&r.mask].Store(uint32(skip) | skipFlag)
+				r.states[head&r.mask].Store(uint32(skip*blockSize) | skipFlag)
 			}
 			return head + skip, used > int64(size/2), true
 		}
 	}
 }
 
-// bytes returns the byte slice that backs the given reserved blocks.
-func (r *ring) bytes(at, blocks uint64) []byte {
-	begin, end := (at&r.mask)*blockSize, (at&r.mask+blocks)*blockSize
-	return r.data[begin:end:end]
+// commit copies a non-empty record to the blocks that were reserved for it, and makes it visible to the consumer.
+func (r *ring) commit(at uint64, record []byte) {
+	copy(r.data[(at&r.mask)*blockSize:], record)
+	r.states[at&r.mask].Store(uint32(len(record)))
 }
-
-func (r *ring) commit(at, blocks uint64) { r.states[at&r.mask].Store(uint32(blocks)) }
 
 // close prevents further reservations. Reserved records can still be committed.
 func (r *ring) close() { r.head.Or(closedBit) }
@@ -79,26 +79,24 @@ func (r *ring) close() { r.head.Or(closedBit) }
 // reserved returns the end of the last reservation.
 func (r *ring) reserved() uint64 { return r.head.Load() &^ closedBit }
 
-// next returns the record at the tail, valid until release. ok is false if there is none or it is not committed yet.
+// next consumes a record, which is valid until release. ok is false if there is none or it is not committed yet.
 func (r *ring) next() (record []byte, ok bool) {
-	tail := r.tail.Load()
-	state := r.states[tail&r.mask].Load()
-	if state&skipFlag != 0 {
-		r.release()
-		tail = r.tail.Load()
-		state = r.states[tail&r.mask].Load()
+	for {
+		at := r.read & r.mask
+		state := r.states[at].Load()
+		if state == 0 {
+			return nil, false
+		}
+
+		r.states[at].Store(0)
+		size := int(state &^ skipFlag)
+		r.read += blocksFor(size)
+		if state&skipFlag == 0 {
+			return r.data[at*blockSize:][:size], true
+		}
 	}
-	if state == 0 {
-		return nil, false
-	}
-	return r.bytes(tail, uint64(state)), true
 }
 
-// release returns the blocks of the current record to the producers.
-func (r *ring) release() {
-	tail := r.tail.Load()
-	state := &r.states[tail&r.mask]
-	blocks := state.Load() &^ skipFlag
-	state.Store(0) // must precede the tail update, after which a producer may reuse the block
-	r.tail.Store(tail + uint64(blocks))
-}
+// release returns the blocks of all consumed records to the producers. Every producer reads the tail, so the
+// consumer calls release once per batch.
+func (r *ring) release() { r.tail.Store(r.read) }

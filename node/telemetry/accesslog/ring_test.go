@@ -14,6 +14,9 @@ func newRing(blocks int) *ring {
 	return r
 }
 
+// filling returns a record that fills the given number of blocks.
+func filling(blocks uint64) []byte { return make([]byte, blocks*blockSize) }
+
 func TestFullRing(t *testing.T) {
 	r := newRing(8)
 	for i := range 4 {
@@ -21,13 +24,16 @@ func TestFullRing(t *testing.T) {
 		if !ok || halfFull != (i > 1) {
 			t.Fatalf("record %d: ok %t, half full %t", i, ok, halfFull)
 		}
-		r.commit(at, 2)
+		r.commit(at, filling(2))
 	}
 	if _, _, ok := r.reserve(1); ok {
 		t.Fatal("reserved more than the ring holds")
 	}
 	if _, ok := r.next(); !ok {
 		t.Fatal("no record")
+	}
+	if _, _, ok := r.reserve(1); ok {
+		t.Fatal("reserved a block that the consumer has not released")
 	}
 	r.release()
 	if _, _, ok := r.reserve(2); !ok {
@@ -39,11 +45,11 @@ func TestUncommittedRecordBlocksLaterOnes(t *testing.T) {
 	r := newRing(8)
 	first, _, _ := r.reserve(1)
 	second, _, _ := r.reserve(1)
-	r.commit(second, 1)
+	r.commit(second, filling(1))
 	if _, ok := r.next(); ok {
 		t.Fatal("read the second record before the first was committed")
 	}
-	r.commit(first, 1)
+	r.commit(first, filling(1))
 	for range 2 {
 		if _, ok := r.next(); !ok {
 			t.Fatal("no record")
@@ -59,7 +65,7 @@ func TestRecordIsNotSplitAtEndOfRing(t *testing.T) {
 	r := newRing(8)
 	for range 3 {
 		at, _, _ := r.reserve(2)
-		r.commit(at, 2)
+		r.commit(at, filling(2))
 		r.next()
 		r.release()
 	}
@@ -67,12 +73,12 @@ func TestRecordIsNotSplitAtEndOfRing(t *testing.T) {
 	if !ok || at != 8 {
 		t.Fatalf("at %d, %t, want 8", at, ok)
 	}
-	copy(r.bytes(at, 3), "begin")
 	if _, ok := r.next(); ok {
 		t.Fatal("not committed yet")
 	}
-	r.commit(at, 3)
-	if b, ok := r.next(); !ok || string(b[:5]) != "begin" || len(b) != 3*blockSize {
+	record := append(filling(2), "end"...)
+	r.commit(at, record)
+	if b, ok := r.next(); !ok || string(b) != string(record) {
 		t.Fatalf("%q, %t", b, ok)
 	}
 	r.release()
@@ -89,7 +95,7 @@ func TestClosedRing(t *testing.T) {
 	if _, _, ok := r.reserve(1); ok {
 		t.Error("reserved after close")
 	}
-	r.commit(at, 1)
+	r.commit(at, filling(1))
 	if _, ok := r.next(); !ok || r.reserved() != 1 {
 		t.Error("a record reserved before close is lost")
 	}
@@ -111,21 +117,22 @@ func TestRingUnderLoad(t *testing.T) {
 					runtime.Gosched() // GOMAXPROCS may be 1
 					continue
 				}
-				b := r.bytes(at, blocks)
+				b := filling(blocks)
 				for j := 0; j < len(b); j += 16 {
 					binary.LittleEndian.PutUint64(b[j:], p)
 					binary.LittleEndian.PutUint64(b[j+8:], i)
 				}
-				r.commit(at, blocks)
+				r.commit(at, b)
 				i++
 			}
 		})
 	}
 	go func() { producing.Wait(); r.close() }()
 	var next [producers]uint64
-	for r.head.Load()&closedBit == 0 || r.tail.Load() != r.reserved() {
+	for r.head.Load()&closedBit == 0 || r.read != r.reserved() {
 		b, ok := r.next()
 		if !ok {
+			r.release()
 			runtime.Gosched()
 			continue
 		}

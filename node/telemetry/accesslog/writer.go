@@ -16,7 +16,7 @@ const (
 	checkInterval = time.Second
 )
 
-// writer formats and writes queued entries on the Log's goroutine.
+// writer writes queued lines on the Log's goroutine.
 type writer struct {
 	log            *Log
 	to             io.Writer
@@ -25,10 +25,8 @@ type writer struct {
 	logger         *slog.Logger
 	flushInterval  time.Duration
 	reportInterval time.Duration
-	formatter      formatter
-	record         record
 
-	// lines holds formatted, unwritten lines. partial is set if a failed write cut the first line short;
+	// lines holds dequeued, unwritten lines. partial is set if a failed write cut the first line short;
 	// completing it later keeps one entry per line.
 	lines   []byte
 	partial bool
@@ -44,7 +42,7 @@ type writer struct {
 func newWriter(l *Log, o Options) *writer {
 	w := &writer{
 		log: l, to: o.Writer, pipe: isPipe(o.Writer), logger: o.Logger, flushInterval: o.FlushInterval, reportInterval: o.ReportInterval,
-		formatter: newFormatter(o.Format, o.Fields), lines: make([]byte, 0, batchSize+batchSize/4),
+		lines: make([]byte, 0, batchSize+batchSize/4),
 	}
 	w.file, _ = o.Writer.(*File)
 	if w.file != nil {
@@ -86,32 +84,32 @@ func (w *writer) run() {
 // finish writes the remaining entries. The queue is closed, but producers may still have to commit reserved records.
 func (w *writer) finish() {
 	w.reopen()
-	for w.drain(); w.log.queue.tail.Load() != w.log.queue.reserved(); w.drain() {
+	for w.drain(); w.log.queue.read != w.log.queue.reserved(); w.drain() {
 		runtime.Gosched()
 	}
 	w.dropPartialLine()
 	w.report()
 }
 
-// drain writes queued entries up to the first uncommitted one.
+// drain writes queued lines up to the first uncommitted one.
 func (w *writer) drain() {
 	queue := &w.log.queue
-	for end := queue.reserved(); queue.tail.Load() < end; {
-		b, ok := queue.next()
+	for end := queue.reserved(); queue.read < end; {
+		line, ok := queue.next()
 		if !ok {
 			break
 		}
-		w.record.decode(b)
-		w.lines = w.formatter.append(w.lines, &w.record)
-		queue.release()
+		w.lines = append(w.lines, line...)
 		if len(w.lines) >= batchSize {
+			queue.release()
 			w.write()
 		}
 	}
+	queue.release()
 	w.write()
 }
 
-// write writes the formatted lines. Lines that cannot be written are dropped: keeping them would only cause
+// write writes the dequeued lines. Lines that cannot be written are dropped: keeping them would only cause
 // later entries to be dropped instead.
 func (w *writer) write() {
 	for done := 0; done < len(w.lines); {
