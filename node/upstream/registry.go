@@ -19,6 +19,7 @@ import (
 
 	"github.com/pyserve/pyserve/node/upstream/dns"
 	"github.com/pyserve/pyserve/node/wire/batch"
+	"github.com/pyserve/pyserve/node/wire/http2"
 	"github.com/pyserve/pyserve/node/wire/socket"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -123,6 +124,8 @@ func (o Options) withDefaults() Options {
 
 // Registry holds the backends of all generations. It is safe for concurrent use.
 type Registry struct {
+	parallelConns int // see http2.ParallelConns
+
 	options Options
 	dns     dns.Options
 	answers atomic.Uint64 // see AnswersVersion
@@ -137,7 +140,7 @@ type Registry struct {
 
 	closing    context.Context // canceled by Close
 	beginClose context.CancelFunc
-	abandoned  sync.WaitGroup // dials that lost to a fallback; added to with mu held
+	abandoned  sync.WaitGroup // dials that no request waits for; added to with mu held
 
 	nextScan, nextServiceScan atomic.Int64 // earliest next scans by makeRoom, on the sweeper's clock
 
@@ -171,7 +174,7 @@ func NewRegistry(o Options) *Registry {
 	closing, beginClose := context.WithCancel(context.Background())
 	r := &Registry{
 		closing: closing, beginClose: beginClose,
-		options: o,
+		options: o, parallelConns: http2.ParallelConns(),
 		dns: dns.Options{
 			Resolver: o.Resolver, Search: o.search, Slots: make(chan struct{}, dns.MaxLookups),
 			Random: o.Random,

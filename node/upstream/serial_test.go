@@ -1,9 +1,11 @@
 package upstream
 
 import (
+	"strconv"
 	"testing"
 
 	"github.com/pyserve/pyserve/node/nodetest/serialtest"
+	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
 // takeAndKeep measures a request's use of the connection pool. Each core has a connection in use, as under load.
@@ -23,11 +25,19 @@ func BenchmarkSerialHTTP1Pool(b *testing.B) {
 	takeAndKeep(b, func() *Conn { return backend.Take(0) }, func(c *Conn) { c.Keep(0) })
 }
 
-// BenchmarkSerialHTTP2Pool reserves a stream while 1,950 others are open, at 100 per connection.
+// BenchmarkSerialHTTP2Pool reserves a stream on a large machine while others are open, at up to 100 per connection.
+// It includes the time in the connection's lock.
 func BenchmarkSerialHTTP2Pool(b *testing.B) {
-	backend, _ := streamBackend(b, Options{}, 100, nil)
-	for range 1950 {
-		defer openStream(b, backend).Close()
+	for _, streams := range []int{600, 1950} {
+		b.Run(strconv.Itoa(streams), func(b *testing.B) {
+			backend, _ := streamBackend(b, Options{}, 100, nil)
+			backend.registry.parallelConns = int(serialtest.CountShards(http2.ParallelConns))
+			for range streams {
+				defer openStream(b, backend).Close()
+				backend.registry.abandoned.Wait()
+				backend.shared.nextExtraDial.Store(0)
+			}
+			takeAndKeep(b, func() *Conn { return backend.TakeStream(0, Identity{}) }, func(c *Conn) { c.Keep(0) })
+		})
 	}
-	takeAndKeep(b, func() *Conn { return backend.TakeStream(0, Identity{}) }, func(c *Conn) { c.Keep(0) })
 }

@@ -16,25 +16,51 @@ import (
 
 // sharedConns holds a backend's multiplexed HTTP/2 connections.
 type sharedConns struct {
-	used       atomic.Bool // set by the first connection; most backends never have one
-	spare      sync.Pool   // holds *Conn values; see spareStream
-	limit      http2.RequestLimit
-	mu         sync.Mutex // guards the fields below; a leaf lock within this package
-	list       []*sharedConn
-	current    int                       // where reserve starts in list, modulo its length
-	dialing    map[sharedKey]*sharedDial // latest pending dial per key
-	maxStreams int                       // stream limit of the last connection, or 0
-	http1      bool                      // the backend chose HTTP/1.1 when last offered both
-	ended      bool                      // the backend was released; connections close when idle
+	// Requests on existing connections take no lock of the pool, or they would hold it while they wait for a
+	// connection's lock.
+	list          atomic.Pointer[[]*sharedConn] // oldest first; replaced with mu held; nil for most backends
+	current       atomic.Int64                  // where nextFit starts in list, modulo its length
+	maxStreams    atomic.Int64                  // stream limit of the last connection, or 0
+	nextExtraDial atomic.Int64                  // on the registry's clock; see dialIfBusy
+	spare         sync.Pool                     // holds *Conn values; see spareStream
+	limit         http2.RequestLimit
+
+	mu      sync.Mutex                // guards the fields below; a leaf lock within this package
+	dialing map[sharedKey]*sharedDial // latest pending dial per key
+	http1   bool                      // the backend chose HTTP/1.1 when last offered both
+	ended   bool                      // the backend was released; connections close when idle
+}
+
+// conns returns the current connections. The caller must not modify the slice.
+func (s *sharedConns) conns() []*sharedConn {
+	if list := s.list.Load(); list != nil {
+		return *list
+	}
+	return nil
+}
+
+// updateList removes closed connections and appends new ones. The caller holds mu.
+func (s *sharedConns) updateList(added ...*sharedConn) {
+	list := slices.DeleteFunc(slices.Concat(s.conns(), added), (*sharedConn).isDone)
+	s.list.Store(&list)
 }
 
 // sharedKey is an [Identity] in comparable form: requests for different server names do not share a connection.
 type sharedKey struct{ name, accepted, proxyHeader string }
 
+func (k *sharedKey) matches(as Identity) bool {
+	return k.name == string(as.Name) && k.accepted == as.Accepted && k.proxyHeader == as.ProxyHeader
+}
+
 type sharedConn struct {
 	*http2.Client
 	key       sharedKey
 	keepAlive atomic.Int64 // idle timeout from the last request; 0 for the registry's
+	offer     offer
+
+	// streams and unusable follow the Client's state with a delay, and can be read without its lock.
+	streams  atomic.Int64
+	unusable atomic.Bool
 }
 
 // sharedDial is a pending dial, shared by as many requests as the connection is expected to carry.
@@ -49,16 +75,11 @@ type sharedDial struct {
 // and writes HTTP/1.1 messages on it. Connections idle for longer than maxIdle are closed; zero means
 // Options.IdleTimeout, and a negative value disables reuse of idle connections.
 func (b *Backend) TakeStream(maxIdle time.Duration, as Identity) *Conn {
-	s := &b.shared
-	if !s.used.Load() {
-		return nil
-	}
-	s.mu.Lock()
-	c := s.reserve(b, as, maxIdle)
-	s.mu.Unlock()
+	c := b.shared.reserve(b, as, maxIdle)
 	if c != nil {
 		b.conns.countReused()
 		b.conns.dialStarted()
+		b.dialIfBusy(c, as, maxIdle)
 	}
 	return c
 }
@@ -91,6 +112,7 @@ func (b *Backend) openShared(ctx context.Context, as Identity) (c *Conn, err err
 		switch {
 		case c != nil:
 			b.conns.countReused()
+			b.dialIfBusy(c, as, time.Duration(c.on.keepAlive.Load()))
 			return c, nil
 		case first:
 			c, err := b.dialShared(ctx, as)
@@ -138,7 +160,8 @@ func (s *sharedConns) join(b *Backend, as Identity) (c *Conn, dial *sharedDial, 
 // limit. The caller holds mu.
 func (s *sharedConns) isFull(dial *sharedDial) bool {
 	limit := s.limit.Load()
-	return s.maxStreams > 0 && dial.requests >= s.maxStreams || limit > 0 && dial.requests >= limit
+	streams := int(s.maxStreams.Load())
+	return streams > 0 && dial.requests >= streams || limit > 0 && dial.requests >= limit
 }
 
 // dialEnded wakes the requests waiting for dial.
@@ -151,28 +174,55 @@ func (s *sharedConns) dialEnded(as Identity, dial *sharedDial) {
 	close(dial.done)
 }
 
-// reserve returns a stream on an existing connection, or nil. It starts at the connection that last had capacity, since
-// starting at the first would lock every full connection for each request. The caller holds mu.
+// reserve returns a stream on an existing connection, or nil.
 func (s *sharedConns) reserve(b *Backend, as Identity, maxIdle time.Duration) *Conn {
-	if len(s.list) == 0 {
+	if len(s.conns()) == 0 {
 		return nil
 	}
+
 	stream := b.spareStream()
-	for i := range s.list {
-		at := (s.current + i) % len(s.list)
-		c := s.list[at]
-		if c.key.name != string(as.Name) || c.key.accepted != as.Accepted || c.key.proxyHeader != as.ProxyHeader ||
-			c.retireIfIdle(maxIdle) {
-			continue
-		}
-		if c.Open(stream.stream) == nil {
-			s.current = at
-			stream.attach(c, true)
+	if b.spreads(as) {
+		if c, _ := b.preferredConn(as); c != nil && c.tryOpen(stream, maxIdle) {
 			return stream
 		}
 	}
+	if s.nextFit(stream, as, maxIdle) {
+		return stream
+	}
 	s.spare.Put(stream)
 	return nil
+}
+
+// nextFit opens stream on any connection with capacity, and reports whether it did. It starts at the connection that
+// last had capacity, since starting at the first would lock every full connection for each request.
+func (s *sharedConns) nextFit(stream *Conn, as Identity, maxIdle time.Duration) bool {
+	list := s.conns()
+	start := int(s.current.Load())
+	for i := range list {
+		at := (start + i) % len(list)
+		if c := list[at]; !c.key.matches(as) || !c.tryOpen(stream, maxIdle) {
+			continue
+		}
+		if at != start {
+			s.current.Store(int64(at))
+		}
+		return true
+	}
+	return false
+}
+
+// tryOpen opens stream on c, and reports whether it did.
+func (c *sharedConn) tryOpen(stream *Conn, maxIdle time.Duration) bool {
+	err := http2.ErrRetired
+	if !c.retireIfIdle(maxIdle) {
+		err = c.Open(stream.stream)
+	}
+	if err == nil {
+		stream.attach(c, true)
+	} else if !errors.Is(err, http2.ErrFull) {
+		c.unusable.Store(true)
+	}
+	return err == nil
 }
 
 // retireIfIdle retires the connection if it has been idle for longer than a non-zero maxIdle, and reports
@@ -217,18 +267,19 @@ func (b *Backend) dialShared(ctx context.Context, as Identity) (*Conn, error) {
 	c := &sharedConn{
 		Client: http2.NewClient(&countedConn{Conn: conn, backend: b}, b.tls != nil),
 		key:    sharedKey{string(as.Name), as.Accepted, as.ProxyHeader},
+		offer:  as.offer,
 	}
 	c.ShareLimit(&s.limit)
 	stream := b.spareStream()
 	if err = c.Await(ctx); err == nil {
 		err = c.Open(stream.stream)
 	}
-	s.used.Store(true)
 	s.mu.Lock()
-	s.list = append(slices.DeleteFunc(s.list, (*sharedConn).isDone), c)
 	if err == nil {
-		s.maxStreams = c.MaxStreams()
+		s.maxStreams.Store(int64(c.MaxStreams()))
 	}
+	c.unusable.Store(err != nil)
+	s.updateList(c)
 	retire := s.ended || err != nil
 	s.mu.Unlock()
 	if retire {
@@ -264,22 +315,27 @@ func (c *countedConn) Close() error {
 // timeout, and reports whether it retired any. limit is a time on the registry's clock.
 func (b *Backend) expireShared(limit int64) (idle bool) {
 	s := &b.shared
-	if !s.used.Load() {
+	if len(s.conns()) == 0 {
 		return false
 	}
 	since := b.conns.clock.begin.Add(time.Duration(limit))
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.list = slices.DeleteFunc(s.list, func(c *sharedConn) bool {
+	for _, c := range s.conns() {
 		keepAlive := time.Duration(c.keepAlive.Load())
 		open, began := c.Streams()
 		expired := open == 0 && (began.Before(since) || keepAlive != 0 && time.Since(began) >= keepAlive)
-		if !c.Retired() && expired {
+		if c.Retired() {
+			c.unusable.Store(true)
+		} else if expired {
 			c.Retire()
-			idle = idle || open == 0
+			idle = true
 		}
-		return c.isDone()
-	})
+	}
+
+	if slices.ContainsFunc(s.conns(), (*sharedConn).isDone) {
+		s.mu.Lock()
+		s.updateList()
+		s.mu.Unlock()
+	}
 	return idle
 }
 
@@ -294,9 +350,7 @@ func (c *sharedConn) isDone() bool {
 
 // idle returns the number of connections without streams.
 func (s *sharedConns) idle() (n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, c := range s.list {
+	for _, c := range s.conns() {
 		if open, _ := c.Streams(); open == 0 && !c.Retired() {
 			n++
 		}
@@ -309,17 +363,14 @@ func (s *sharedConns) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.ended = true
-	for _, c := range s.list {
+	for _, c := range s.conns() {
 		c.Retire()
 	}
 }
 
 // close closes all connections and waits for their goroutines.
 func (s *sharedConns) close() {
-	s.mu.Lock()
-	list := slices.Clone(s.list)
-	s.mu.Unlock()
-	for _, c := range list {
+	for _, c := range s.conns() {
 		c.Close()
 	}
 }

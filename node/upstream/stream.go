@@ -20,12 +20,14 @@ func (b *Backend) spareStream() *Conn {
 func (c *Conn) attach(on *sharedConn, reused bool) {
 	c.Conn = c.stream // the last user may have wrapped it
 	c.on, c.reused = on, reused
+	on.streams.Add(1)
 	c.streamClosed.Store(false)
 }
 
 func (c *Conn) closeStream() error {
 	if !c.streamClosed.Swap(true) {
 		c.backend.conns.busy.Add(-1)
+		c.on.streams.Add(-1)
 	}
 	return c.stream.Close()
 }
@@ -37,6 +39,7 @@ func (c *Conn) keepStream(idle time.Duration) {
 	}
 	c.backend.conns.busy.Add(-1)
 	on := c.on
+	on.streams.Add(-1)
 	on.keepAlive.Store(int64(idle))
 	if c.stream.Release() {
 		c.backend.shared.spare.Put(c)

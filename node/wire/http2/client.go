@@ -9,6 +9,7 @@ import (
 	"io"
 	"math"
 	"net"
+	"runtime"
 	"sync/atomic"
 	"time"
 )
@@ -83,6 +84,10 @@ func (l *RequestLimit) Load() int { return int(l.n.Load()) }
 
 // ordinal returns the 1-based position of a client stream on its connection.
 func ordinal(id uint32) uint32 { return (id + 1) / 2 }
+
+// ParallelConns returns how many connections to a busy server keep all cores busy. The lock of one connection
+// saturates at about eight cores, and latency rises before that.
+func ParallelConns() int { return max(1, runtime.GOMAXPROCS(0)/4) }
 
 // Client is a connection to a server.
 type Client struct {

@@ -42,7 +42,7 @@ func BenchmarkSerialCall(b *testing.B) {
 		check(c.handle(h, payload))
 	}
 	conns, buffers := [2]*Conn{NewConn(), NewConn()}, [2][]byte{make([]byte, 4096), make([]byte, 4096)}
-	serialtest.Measure(b, func(core int) {
+	serialtest.CountShards(ParallelConns).Measure(b, func(core int) {
 		check(c.Open(conns[core]))
 	}, func(core int) {
 		c.writer.out = c.writer.out[:0]
