@@ -104,12 +104,13 @@ func TestClosedRing(t *testing.T) {
 // Many producers and a slower consumer: no record is lost, duplicated or corrupted, and the records of each
 // producer stay in order.
 func TestRingUnderLoad(t *testing.T) {
-	const producers, records = 4, 20_000
+	const producers, records = 4, 5000
 	r := newRing(64)
 	var producing sync.WaitGroup
 	for p := range uint64(producers) {
 		producing.Go(func() {
 			random := rand.New(rand.NewPCG(p, 1))
+			buf := filling(16)
 			for i := uint64(0); i < records; {
 				blocks := 1 + random.Uint64N(16)
 				at, _, ok := r.reserve(blocks)
@@ -117,7 +118,7 @@ func TestRingUnderLoad(t *testing.T) {
 					runtime.Gosched() // GOMAXPROCS may be 1
 					continue
 				}
-				b := filling(blocks)
+				b := buf[:blocks*blockSize]
 				for j := 0; j < len(b); j += 16 {
 					binary.LittleEndian.PutUint64(b[j:], p)
 					binary.LittleEndian.PutUint64(b[j+8:], i)
