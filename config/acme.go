@@ -45,7 +45,7 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.hosts.Take(v, r.acmeHosts) }},
 		{Name: "replace_files", Since: 5, Form: "true or false", Default: "false",
 			Doc: "orders the names in `hosts` at once even if a certificate file covers them, and prefers the result; " +
-				"see [Move from certbot](../guides/certbot.md)",
+				"see [Move from certbot](../guides/acme.md#move-from-certbot)",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.replaceFiles.Take(v, r.Bool) }},
 		{Name: "hosts_url", Since: 4, Form: "URL, `{file: NAME}` or `{env: NAME}`",
 			Doc: "a list of [customer domains](../guides/customer-domains.md), which the leader polls: " +

@@ -130,7 +130,7 @@ var serverSection = section[*reader, serverSettings]{
 			Doc:  "the public port used in HTTPS redirects and advertised for HTTP/3, if it differs from `port`",
 			Read: func(r *reader, v value, s *serverSettings) { s.httpsPort.Take(v, r.Port) }},
 		{Name: "http3", Form: "true or false", Default: "false",
-			Doc:  "also serves HTTP/3, on the same port number over UDP; see [HTTP/3](../guides/http3.md)",
+			Doc:  "also serves HTTP/3, on the same port number over UDP; see [HTTP/3](../guides/protocols.md#http3)",
 			Read: func(r *reader, v value, s *serverSettings) { s.http3.Take(v, r.Bool) }},
 		{Name: "listeners", Form: "list of listeners", Default: "[]", Doc: "additional addresses that every node listens on",
 			Read: func(r *reader, v value, s *serverSettings) { s.listeners.Take(v, listenerDecoder{r.Reader}.decode) }},
@@ -166,7 +166,7 @@ var serverSection = section[*reader, serverSettings]{
 			Read: func(r *reader, v value, s *serverSettings) { s.cache.Take(v, cacheDecoder{r.Reader}.limits) }},
 		{Name: "dns", Form: "section", Doc: "DNS records that track the nodes; see [DNS](../guides/dns.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.dns.Take(v, dnsDecoder{r.fileReader}.decode) }},
-		{Name: "tracing", Form: "section", Doc: "exports request traces to an OpenTelemetry collector; see [Traces](../guides/tracing.md)",
+		{Name: "tracing", Form: "section", Doc: "exports request traces to an OpenTelemetry collector; see [Traces](../guides/monitoring.md#traces)",
 			Read: func(r *reader, v value, s *serverSettings) {
 				s.tracing.TakeUnlessOff(r, v, nil, tracingDecoder{r.fileReader}.decode)
 			}},

@@ -366,7 +366,7 @@ var sslSection = section[sslDecoder, sslSettings]{
 				s.acme.Take(v, acmeDecoder(r).decode)
 			}},
 		{Name: "local_ca", Since: 5, Form: "true, false or section", Default: "false",
-			Doc: "certificates for private names from a CA of the cluster; see the [guide](../guides/local-ca.md)",
+			Doc: "certificates for private names from a CA of the cluster; see the [guide](../guides/acme.md#use-https-for-private-names)",
 			Read: func(r sslDecoder, v value,
 				s *sslSettings) {
 				s.localCA.TakeUnlessOff(r, v, nil, r.localCA)

@@ -50,7 +50,7 @@ var routeKeyLinks = map[string]string{
 	"https":               "tls.md#https",
 	"headers":             "#conditions",
 	"query":               "#conditions",
-	"clients":             "../guides/networks.md",
+	"clients":             "../guides/access.md#addresses",
 	"priority":            "#precedence",
 	"order":               "#precedence",
 	"host":                "backends.md#backends",
@@ -89,7 +89,7 @@ var routeKeyLinks = map[string]string{
 	"cache":               "cache.md",
 	"files":               "static-files.md",
 	"send_proxy_protocol": "tcp.md#send_proxy_protocol",
-	"grpc_web":            "../guides/grpc.md",
+	"grpc_web":            "backends.md#grpc_web",
 }
 
 // routeTable formats the route keys like table, and links each to its section.

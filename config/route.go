@@ -157,7 +157,7 @@ var destinationKeys = []key[*reader, entry]{
 		}},
 	{Name: "clients", Since: 4, Form: "list of networks and addresses",
 		Doc: "matches only requests from these client addresses, as `ip` determines them; " +
-			"other clients go to [another route](../guides/networks.md)",
+			"other clients go to [another route](../guides/access.md#addresses)",
 		Read: func(r *reader, v value, e *entry) { e.ownConditions().clients.Take(v, matchDecoder{r.Reader}.clients) }},
 	{Name: "priority", Since: 3, Form: "integer, may be negative", Default: "0",
 		Doc: "the matching route with the highest priority is selected; see [Precedence](#precedence)",

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// TestMoveFromFilesToACME follows docs/guides/certbot.md, with an order that fails at first.
+// TestMoveFromFilesToACME follows docs/guides/acme.md#move-from-certbot, with an order that fails at first.
 func TestMoveFromFilesToACME(t *testing.T) {
 	const host = "shop.example.com"
 	port := freePort(t)

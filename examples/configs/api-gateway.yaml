@@ -4,6 +4,7 @@ server:
   rollout: {strategy: safe}
   trusted_proxies: [10.0.0.0/24]
   defaults:
+    preserve_host: true
     auth:
       jwt:
         jwks_url: https://login.example.com/.well-known/jwks.json

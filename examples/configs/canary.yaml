@@ -3,6 +3,7 @@
 server:
   port: 8080
   rollout: {strategy: safe}
+  defaults: {preserve_host: true}
   reverse_proxy:
     - name: app
       split:

@@ -53,6 +53,8 @@ func TestLinks(t *testing.T) {
 				t.Errorf("%s: broken link %s: no such file", page.Path, target)
 			} else if anchor != "" && !slices.Contains(Read(t, path).anchors(), anchor) {
 				t.Errorf("%s: broken link %s: no such heading", page.Path, target)
+			} else if filepath.Ext(path) == ".md" && Read(t, path).moved() {
+				t.Errorf("%s: link %s: the page has moved", page.Path, target)
 			}
 		}
 	}
@@ -63,7 +65,7 @@ func TestEveryPageIsInTheContents(t *testing.T) {
 	listed := append(Read(t, filepath.Join(docs, "README.md")).links(), "README.md")
 	for _, page := range pagesIn(t, docs) {
 		name := filepath.ToSlash(strings.TrimPrefix(page.Path, docs+string(filepath.Separator)))
-		if !slices.Contains(listed, name) {
+		if !slices.Contains(listed, name) && !page.moved() {
 			t.Errorf("docs/README.md does not list %s", name)
 		}
 	}

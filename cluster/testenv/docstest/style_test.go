@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
-// TestConfigStyle checks that configs outside the reference name their routes, and list backends as HOST:PORT
-// instead of with the keys host and port.
+// TestConfigStyle checks that configs outside the reference name their routes, list backends as HOST:PORT
+// instead of with the keys host and port, and set preserve_host, as the manual advises.
 func TestConfigStyle(t *testing.T) {
 	root := testenv.ModuleRoot(t)
 	for _, page := range Pages(t) {
@@ -42,6 +42,8 @@ type route struct {
 	Host, Port any
 	Backends   []any
 	Split      []route
+
+	PreserveHost *bool `yaml:"preserve_host"`
 }
 
 func checkStyle(t *testing.T, path, text string) {
@@ -51,12 +53,19 @@ func checkStyle(t *testing.T, path, text string) {
 	}
 	var config struct {
 		Server struct {
-			HTTP []route `yaml:"reverse_proxy"`
-			TCP  []route
+			HTTP     []route `yaml:"reverse_proxy"`
+			TCP      []route
+			Defaults route
 		}
 	}
 	if err := yaml.Unmarshal([]byte(text), &config); err != nil {
 		t.Errorf("%s: %v\n%s", path, err, text)
+	}
+	for _, r := range config.Server.HTTP {
+		forwards := len(r.Backends) > 0 || len(r.Split) > 0
+		if forwards && r.PreserveHost == nil && config.Server.Defaults.PreserveHost == nil {
+			t.Errorf("%s: route %q does not set preserve_host", path, r.Name)
+		}
 	}
 	for _, r := range slices.Concat(config.Server.HTTP, config.Server.TCP) {
 		if r.Name == "" {

@@ -26,7 +26,7 @@ func TestExamplesOfTheGuides(t *testing.T) {
 	c.users("ns/staff", "htpasswd")
 	example := lastExample(t, "ingress.md")
 	c.ingresses = append(c.ingresses, object[networkingv1.Ingress](c, "ns/shop", example))
-	example = lastExample(t, "gateway-policies.md")
+	example = lastExample(t, "gateway.md")
 	policy, route, _ := strings.Cut(example, "---\n")
 	c.objects.ConfigMaps = append(c.objects.ConfigMaps, object[corev1.ConfigMap](c, "ns/staff-only", policy))
 	c.route("ns/admin", route)

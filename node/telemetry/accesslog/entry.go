@@ -40,10 +40,10 @@ type Entry struct {
 	User       string `log:"user"`        // authenticated user name
 	GRPCStatus string `log:"grpc_status"` // gRPC status, such as `UNAVAILABLE`
 	Listener   string `log:"listener"`    // listener that accepted the connection
-	TraceID    []byte `log:"trace_id"`    // [trace](../guides/tracing.md) ID; empty if `server.tracing` is off
+	TraceID    []byte `log:"trace_id"`    // [trace](../guides/monitoring.md#traces) ID; empty if `server.tracing` is off
 	Cache      string `log:"cache"`       // `hit`, `stale`, `revalidated`, `miss` or `bypass`; empty if the route has no cache
 	Endpoint   string `log:"endpoint"`    // address of the last endpoint tried
-	// subject of the verified [client certificate](../guides/client-certificates.md)
+	// subject of the verified [client certificate](../guides/access.md#client-certificates)
 	ClientSubject []byte `log:"client_subject"`
 }
 

@@ -6,6 +6,7 @@ variables:
   DOMAIN:
   BLOG_HOST:
 server:
+  defaults: {preserve_host: true}
   reverse_proxy:
     - name: blog
       hosts: ["blog.${DOMAIN}"]

@@ -6,6 +6,7 @@ variables:
   DOMAIN:
   SHOP_HOST:
 server:
+  defaults: {preserve_host: true}
   reverse_proxy:
     - name: shop
       hosts: ["shop.${DOMAIN}"]
