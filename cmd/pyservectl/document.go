@@ -210,7 +210,8 @@ func newDiffCommand(s *settings) *cobra.Command {
 		Use:   "diff FILE",
 		Short: "Compare a config with the active config",
 		Long: `Compare a config with the active config. The comparison is semantic: it lists the routes,
-certificates and listeners that would be created, changed or removed.
+certificates and listeners that would be created, changed or removed. If more than 10 files of a site
+are added, changed or removed, they are only counted; -o wide lists up to 100 of each.
 
 The exit code is 0 if the configs are equivalent, and 1 if they differ.`,
 		Example: `  pyservectl diff config.yaml

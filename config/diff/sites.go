@@ -3,14 +3,18 @@ package diff
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/site"
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// maxListedFiles limits the files listed per site and change type.
-const maxListedFiles = 100
+// Limits on the files listed per site and change type.
+const (
+	maxListedFiles  = 100
+	maxSummaryFiles = 10 // see SummarizeFiles
+)
 
 // AddFiles appends each route's file changes to the result of [Resources]. manifest returns nil for an
 // unavailable site.
@@ -64,6 +68,35 @@ func fileDetails(a, b *site.Manifest) []string {
 	}
 	summary := fmt.Sprintf("files: %d added, %d changed, %d removed", len(added), len(changed), len(removed))
 	return slices.Concat([]string{summary}, listFiles("+", added), listFiles("~", changed), listFiles("-", removed))
+}
+
+// SummarizeFiles returns the details of a change without long lists of added, changed or removed files. The
+// line that counts the files remains.
+func SummarizeFiles(details []string) []string {
+	var kept []string
+	for len(details) > 0 {
+		n := fileListLen(details)
+		if n <= maxSummaryFiles {
+			n = max(n, 1)
+			kept = append(kept, details[:n]...)
+		}
+		details = details[n:]
+	}
+	return kept
+}
+
+// fileListLen returns the number of lines at the start of details that one call of listFiles produced.
+func fileListLen(details []string) int {
+	n := 0
+	for _, sign := range []string{"+", "~", "-"} {
+		for n < len(details) && strings.HasPrefix(details[n], "files: "+sign+" ") {
+			n++
+		}
+		if n > 0 {
+			break
+		}
+	}
+	return n
 }
 
 func listFiles(sign string, paths []string) (lines []string) {

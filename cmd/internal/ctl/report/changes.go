@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/source"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -74,6 +75,10 @@ func newChangeList(out io.Writer, all bool) changeList {
 }
 
 func (l *changeList) add(c Change) {
+	if !l.all {
+		c.Details = diff.SummarizeFiles(c.Details)
+	}
+
 	switch {
 	case l.all:
 		c.print(l.out, l.paint)

@@ -3,6 +3,7 @@ package report
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -27,5 +28,28 @@ func TestOutputHasNoDeceptiveCharacters(t *testing.T) {
 	}
 	if !visible.Is(out.String()) || strings.Count(out.String(), `a\x9b31m\u202eb\x1b[31m`) != 4 {
 		t.Errorf("got %q", out.String())
+	}
+}
+
+func TestLongFileListsAreSummarized(t *testing.T) {
+	const counts = "files: 100 added, 1 changed, 0 removed"
+	details := []string{counts}
+	for i := range 100 {
+		details = append(details, fmt.Sprintf("files: + assets/%d.js", i))
+	}
+	details = append(details, "files: ~ index.html")
+	print := func(wide bool) string {
+		var out strings.Builder
+		list := newChangeList(&out, wide)
+		list.add(Change{"changed", "route", "site", details})
+		list.end()
+		return out.String()
+	}
+
+	if got, want := print(false), "~ route site changed\n    "+counts+"\n    files: ~ index.html\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if got := strings.Count(print(true), "files: + "); got != 100 {
+		t.Errorf("-o wide lists %d added files, want 100", got)
 	}
 }

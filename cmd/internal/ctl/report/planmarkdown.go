@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/config/diff"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -27,6 +28,7 @@ func (v *PlanView) printMarkdown(r *operatorv1.ApplyResult) error {
 	fmt.Fprintf(&b, "### %s\n\n%s\n", title, v.verdict(r))
 	PrintProblems(&problems, v.file, v.result.Problems)
 	for _, c := range v.result.Changes {
+		c.Details = diff.SummarizeFiles(c.Details)
 		c.print(&changes, false)
 	}
 	if r != nil && r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
