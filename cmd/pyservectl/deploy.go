@@ -42,10 +42,11 @@ Exit code 0 means that you can stop the old version. Exit code 1 means that the 
 everything, or that no route uses the service. After exit code 2, keep both versions running and
 repeat the command.`,
 		Example: `  pyservectl deploy api 10.0.0.3:8001 && systemctl stop api-blue
-  pyservectl deploy api 10.0.0.3:8001 10.0.0.4:8001 --canary 25 --watch 2m -m v1.8.2
+  pyservectl deploy api 10.0.0.3:8001,10.0.0.4:8001 --canary 25 --watch 2m
+  pyservectl deploy api 10.0.0.3:8001 -m v1.8.2
   pyservectl deploy api --rollback`,
-		Args: cobra.MinimumNArgs(1), PreRunE: checkMembers,
-		RunE: func(cmd *cobra.Command, args []string) error {
+		Args: cobra.MinimumNArgs(1),
+		RunE: withMembers(func(cmd *cobra.Command, args []string) error {
 			switch {
 			case request.GetRollback() == (len(args) > 1):
 				return errors.New("deploy requires either the new members, as HOST:PORT, or --rollback")
@@ -62,7 +63,7 @@ repeat the command.`,
 				defer cancel()
 				return s.deploy(ctx, cmd, c, request, strict)
 			})
-		},
+		}),
 	}
 	f := cmd.Flags()
 	f.Uint32Var(&request.CanaryPercent, "canary", 10,

@@ -36,16 +36,16 @@ func newServiceAddCommand(s *settings) *cobra.Command {
 across applies and restarts, and the config is unchanged. Adding a member again replaces its TTL.
 
 Exit code 1 means that not every connected node has confirmed the change yet.`,
-		Example: `  pyservectl service add api 10.0.0.3:8000 10.0.0.4:8000
+		Example: `  pyservectl service add api 10.0.0.3:8000,10.0.0.4:8000
   pyservectl service add api 10.0.0.5:8000 --ttl 30s`,
-		Args: cobra.MinimumNArgs(2), PreRunE: checkMembers,
-		RunE: func(cmd *cobra.Command, args []string) error {
+		Args: cobra.MinimumNArgs(2),
+		RunE: withMembers(func(cmd *cobra.Command, args []string) error {
 			request := &operatorv1.AddMembersRequest{Service: args[0], Addresses: args[1:], Ttl: durationpb.New(ttl)}
 			call := func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
 				return c.AddMembers(ctx, request)
 			}
 			return s.changeMembers(cmd, args, 0, call)
-		},
+		}),
 	}
 	cmd.Flags().DurationVar(&ttl, "ttl", 0, ttlUsage)
 	return cmd
@@ -60,13 +60,13 @@ func newServiceRemoveCommand(s *settings) *cobra.Command {
 Exit code 1 means that an address is not a member, or that not every connected node has confirmed
 the change yet.`,
 		Example: `  pyservectl service remove api 10.0.0.3:8000`,
-		Args:    cobra.MinimumNArgs(2), PreRunE: checkMembers,
-		RunE: func(cmd *cobra.Command, args []string) error {
+		Args:    cobra.MinimumNArgs(2),
+		RunE: withMembers(func(cmd *cobra.Command, args []string) error {
 			call := func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
 				return c.RemoveMembers(ctx, &operatorv1.RemoveMembersRequest{Service: args[0], Addresses: args[1:]})
 			}
 			return s.changeMembers(cmd, args, 0, call)
-		},
+		}),
 	}
 }
 
@@ -85,9 +85,9 @@ does not compare the versions or purge the cache.
 Exit code 1 means that the new members stayed unhealthy and nothing was changed, or that not every
 connected node has confirmed the switch. Keep the old members running in either case.`,
 		Example: `  pyservectl service replace api 10.0.0.3:8001 && systemctl stop api-blue
-  pyservectl service replace api 10.0.0.3:8001 10.0.0.4:8001 --wait 5m --drain 2m`,
-		Args: cobra.MinimumNArgs(2), PreRunE: checkMembers,
-		RunE: func(cmd *cobra.Command, args []string) error {
+  pyservectl service replace api 10.0.0.3:8001,10.0.0.4:8001 --wait 5m`,
+		Args: cobra.MinimumNArgs(2),
+		RunE: withMembers(func(cmd *cobra.Command, args []string) error {
 			if wait < 0 || drain < 0 {
 				return fmt.Errorf("--wait and --drain must not be negative: %s", min(wait, drain))
 			}
@@ -99,7 +99,7 @@ connected node has confirmed the switch. Keep the old members running in either 
 				return c.ReplaceMembers(ctx, request)
 			}
 			return s.changeMembers(cmd, args, wait+drain, replace)
-		},
+		}),
 	}
 	f := cmd.Flags()
 	f.DurationVar(&wait, "wait", time.Minute, "timeout for the new members to become healthy")
@@ -108,14 +108,26 @@ connected node has confirmed the switch. Keep the old members running in either 
 	return cmd
 }
 
-// checkMembers validates command arguments of the form "NAME HOST:PORT..." and canonicalizes the addresses in
-// place.
-func checkMembers(_ *cobra.Command, args []string) error {
-	err := endpointlist.CheckService(args[0])
-	for i := 1; i < len(args) && err == nil; i++ {
-		args[i], err = endpointlist.ParseAddress(args[i])
+// withMembers validates the arguments "NAME HOST:PORT...", and calls run with the name and the canonical
+// addresses. An argument may list several members, separated by commas as in the output.
+func withMembers(run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		if err := endpointlist.CheckService(args[0]); err != nil {
+			return err
+		}
+
+		parsed := []string{args[0]}
+		for _, list := range args[1:] {
+			for member := range strings.SplitSeq(strings.TrimSuffix(list, ","), ",") {
+				address, err := endpointlist.ParseAddress(strings.TrimSpace(member))
+				if err != nil {
+					return err
+				}
+				parsed = append(parsed, address)
+			}
+		}
+		return run(cmd, parsed)
 	}
-	return err
 }
 
 // changeMembers runs call, which changes a service's members, with a timeout of --timeout plus extra, and prints
