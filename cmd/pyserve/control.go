@@ -74,13 +74,19 @@ it.
 the survivors reject changes; this flag makes one survivor the only control node. Data that was not
 replicated to it is lost. Never restart the other control nodes with their old data.`,
 		Example: `  pyserve control
-  pyserve control --listen 10.0.0.1:7400 --raft 10.0.0.1:7403 --data-dir /var/lib/pyserve
-  pyserve control --listen 10.0.0.2:7400 --raft 10.0.0.2:7403 --data-dir /var/lib/pyserve \
+  pyserve control --listen 10.0.0.1:7400 --raft 10.0.0.1:7403
+  pyserve control --listen 10.0.0.2:7400 --raft 10.0.0.2:7403 \
     --join 10.0.0.1:7400 --token-file control-token
+
+  # With mapped ports
   pyserve control --listen 0.0.0.0:7400 --raft 0.0.0.0:7403 \
-    --advertise host1.example:17400 --advertise-gossip host1.example:17402 --advertise-raft host1.example:17403  # mapped ports
-  pyserve control --listen 0.0.0.0:7400 --raft 0.0.0.0:7403 --advertise "$(hostname -f)" \
-    --join c0.example:7400,c1.example:7400,c2.example:7400 --bootstrap-expect 3 \
+    --advertise host1.example:17400 --advertise-gossip host1.example:17402 \
+    --advertise-raft host1.example:17403
+
+  # The same command on every machine
+  pyserve control --listen 0.0.0.0:7400 --raft 0.0.0.0:7403 \
+    --advertise "$(hostname -f)" --bootstrap-expect 3 \
+    --join c0.example:7400,c1.example:7400,c2.example:7400 \
     --control-token-file control-secret --join-token-file join-secret`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -23,6 +23,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/cmd/internal/manual"
 	"github.com/pyserve/pyserve/cmd/internal/release"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 )
 
 const pprofUsage = "serve Go profiles at /debug/pprof/ on the --admin address, without authentication"
@@ -133,10 +134,14 @@ uppercase, with _ for -. For example, PYSERVE_DATA_DIR sets --data-dir.`,
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	root.PersistentFlags().StringVar(&logs.Format, "log-format", "text", "log format: text or json")
 	root.PersistentFlags().StringVar(&logs.Level, "log-level", "info", "minimum log level: debug, info, warn or error")
-	root.AddCommand(newRunCommand(logs), newUpCommand(logs), newControlCommand(logs), newNodeCommand(logs),
-		newReloadCommand(), newVersionCommand(), manual.NewCommand())
+	root.AddCommand(
+		groupFlags(newRunCommand(logs), runFlagGroups),
+		groupFlags(newControlCommand(logs), controlFlagGroups),
+		groupFlags(newNodeCommand(logs), nodeFlagGroups),
+		newUpCommand(logs), newReloadCommand(), newVersionCommand(), manual.NewCommand())
 	arguments.Check(root)
 	paths.Guard(root)
+	terminal.FitHelp(root)
 	return root
 }
 

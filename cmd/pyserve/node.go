@@ -78,11 +78,12 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
   pyserve node --control 10.0.0.1:7400 --token-file join-token --name edge-1
 
   # Behind NAT, or in Docker with -p 17946:7946 -p 17946:7946/udp
-  pyserve node --control 10.0.0.1:7400 --token-file join-token --gossip 0.0.0.0:7946 \
-    --advertise-gossip 203.0.113.7:17946
+  pyserve node --control 10.0.0.1:7400 --token-file join-token \
+    --gossip 0.0.0.0:7946 --advertise-gossip 203.0.113.7:17946
 
   # "http" is the listener for server.http_port
-  pyserve node --token-file join-token --listen 127.0.0.1:8443,http=127.0.0.1:8080
+  pyserve node --token-file join-token \
+    --listen 127.0.0.1:8443,http=127.0.0.1:8080
 
   # Standalone, without a control node; SIGHUP reloads the file
   pyserve node --config config.yaml`,

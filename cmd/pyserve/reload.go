@@ -2,11 +2,13 @@ package main
 
 import (
 	"errors"
+	"os"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/cmd/internal/run"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 )
 
 func newReloadCommand() *cobra.Command {
@@ -25,7 +27,12 @@ rolled back, and 2 if the reload could not run. The stored config keeps serving 
   pyserve reload --detach --data-dir /var/lib/pyserve/run`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			err := run.Reload(cmd.Context(), dataDir, o, cmd.OutOrStdout(), cmd.ErrOrStderr())
+			errs := cmd.ErrOrStderr() // a queue in front of os.Stderr
+			if width := terminal.Width(terminal.Fit(os.Stderr)); width > 0 {
+				errs = terminal.Fixed(errs, width)
+			}
+
+			err := run.Reload(cmd.Context(), dataDir, o, terminal.Fit(cmd.OutOrStdout()), errs)
 			if errors.Is(err, report.ErrNegative) {
 				return errReported
 			}

@@ -51,7 +51,7 @@ machines can join.`,
   pyserve run --from localhost:8443 --to 127.0.0.1:3000     # HTTPS, with a self-signed certificate
   pyserve run --from :8080 --to 127.0.0.1:3000              # plain HTTP
   pyserve run --from wiki.internal --to 127.0.0.1:3000 --local-ca
-  pyserve run --from shop.example.com --to 127.0.0.1:3000 --print-config > config.yaml
+  pyserve run --from :8080 --to 127.0.0.1:3000 --print-config > config.yaml
   pyserve run --control-listen 10.0.0.1:7400 config.yaml`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

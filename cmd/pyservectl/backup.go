@@ -110,7 +110,7 @@ A backup made before the last "pyservectl keys rotate storage" is encrypted with
 matching identity/seal.key with --seal-key; it is used only for this restore.`,
 		Example: `  pyservectl restore pyserve-2026-01-31.backup
   pyservectl restore --yes pyserve-2026-01-31.backup
-  pyservectl restore --seal-key saved-identity/seal.key pyserve-2025-12-31.backup`,
+  pyservectl restore --seal-key saved/seal.key pyserve-2025-12-31.backup`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, timer := s.startTimer(cmd.Context())

@@ -138,6 +138,7 @@ Exit codes:
 	addAliases(root, s)
 	arguments.Check(root)
 	paths.Guard(root)
+	terminal.FitHelp(root)
 	return root
 }
 

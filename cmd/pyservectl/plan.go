@@ -38,7 +38,8 @@ The exit code is 0 if there are no changes, and 1 if there are changes or an app
 With --detailed-exitcode: 0 no changes, 1 rejected, 2 could not run, 3 changes.`,
 		Example: `  pyservectl plan config.yaml
   pyservectl plan config.yaml -o json
-  pyservectl plan config.yaml --var-file staging.env --untrusted --detailed-exitcode -o markdown`,
+  pyservectl plan config.yaml --var-file staging.env --untrusted \
+    --detailed-exitcode -o markdown`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := flags.check(); err != nil {
 				return err

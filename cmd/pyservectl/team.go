@@ -76,7 +76,8 @@ within that grant, and inherits the auth and ip options that the cluster's confi
 
 Exit code 1 means that the team exists, or that the grant overlaps another team's.`,
 		Example: `  pyservectl team create shop --hosts 'shop.example.com,*.shop.example.com'
-  pyservectl team create blog --hosts www.example.com --paths /blog --backends 10.2.0.0/16`,
+  pyservectl team create blog --hosts www.example.com --paths /blog \
+    --backends 10.2.0.0/16`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return s.changeTeam(cmd, args[0], func(ctx context.Context, c *client.Conn) (string, error) {

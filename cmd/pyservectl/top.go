@@ -38,8 +38,8 @@ func newTopCommand(s *settings) *cobra.Command {
 For backends, every attempt counts as a request, including attempts retried elsewhere. Only the
 routes and backends with the most requests since node startup are considered.
 
-With -w, the tables fit the terminal: long names are shortened, ACTIVE is the number of requests in
-flight, and WS the number of WebSockets. -o wide disables shortening.`,
+On a terminal or with -w, long names are shortened, ACTIVE is the number of requests in flight,
+and WS the number of WebSockets. -o wide disables shortening.`,
 		Example: `  pyservectl top
   pyservectl top -w --interval 5s
   pyservectl top -o json | jq '.nodes[] | {name, requests}'`,
@@ -103,6 +103,9 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client.Conn, o topFlags
 		}
 		out, top := cmd.OutOrStdout(), report.TopOf(before, after, o.limit)
 		if !o.watch {
+			if width := terminal.Width(out); width > 0 {
+				return report.PrintTopScreen(s.output, out, top, width)
+			}
 			return report.PrintTop(s.output, out, top)
 		}
 		s.output.StartScreen(out, *first)

@@ -6,15 +6,11 @@ import (
 	"strings"
 )
 
-const (
-	columnGap = 2
-	// lastColumnReserve is the most room that other columns yield to the last, which often holds free text.
-	lastColumnReserve = 12
-)
+const columnGap = 2
 
-// Table lays out a table in width columns without omitting anything. The widest columns move below their
-// rows, as "HEADER: value", until the others fit; so does each cell that is too long for the last column. An
-// empty cell is shown as "-", unless it is the last of its row.
+// Table lays out a table in width columns without omitting a value. If it is too wide, the columns on the left
+// have priority, empty columns are dropped, and the cells that do not fit move below their rows, as
+// "HEADER: value". An empty cell is shown as "-", unless it is the last of its row.
 func Table(head []string, rows [][]string, width int) string {
 	widths := columnWidths(head, rows, width)
 	var out strings.Builder
@@ -34,44 +30,37 @@ func Table(head []string, rows [][]string, width int) string {
 // columnWidths returns the width of each column, or 0 if the column moves below the rows.
 func columnWidths(head []string, rows [][]string, width int) []int {
 	widths := make([]int, len(head))
-	for _, row := range append([][]string{head}, rows...) {
-		for i, cell := range row {
-			widths[i] = max(widths[i], Len(cell), 1)
+	empty := make([]bool, len(head))
+	total := -columnGap
+	for i := range head {
+		for _, row := range rows {
+			if i < len(row) {
+				widths[i] = max(widths[i], Len(row[i]))
+			}
 		}
+		empty[i] = widths[i] == 0
+		widths[i] = max(widths[i], Len(head[i]))
+		total += columnGap + widths[i]
 	}
 	last := len(head) - 1
-	if last == 0 {
+	if total <= width || last == 0 {
 		return widths
 	}
 
-	room := func() int { // for the last column
-		left := width
-		for _, w := range widths[:last] {
-			if w > 0 {
-				left -= w + columnGap
-			}
+	room := width - widths[0] - columnGap
+	for i := 1; i < last; i++ {
+		if empty[i] || widths[i] > min(room, width/2) {
+			widths[i] = 0
+			continue
 		}
-		return left
-	}
-	reserve := max(Len(head[last]), min(widths[last], lastColumnReserve))
-	for room() < reserve {
-		widest := last
-		for i := 1; i < last; i++ {
-			if widths[i] > 0 && (widest == last || widths[i] >= widths[widest]) {
-				widest = i
-			}
-		}
-		widths[widest] = 0
-		if widest == last {
-			return widths
-		}
+		room -= widths[i] + columnGap
 	}
 
-	fits := func(row []string) bool { return len(row) > last && row[last] != "" && Len(row[last]) <= room() }
-	if widths[last] <= room() || slices.ContainsFunc(rows, fits) {
-		widths[last] = room()
-	} else {
-		widths[last] = 0
+	// The last column often holds free text, so it stays if any of its cells fits.
+	fits := func(row []string) bool { return len(row) > last && row[last] != "" && Len(row[last]) <= room }
+	widths[last] = 0
+	if Len(head[last]) <= room && slices.ContainsFunc(rows, fits) {
+		widths[last] = room
 	}
 	return widths
 }

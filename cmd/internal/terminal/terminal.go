@@ -38,13 +38,7 @@ func Fixed(w io.Writer, width int) io.Writer {
 }
 
 func (w *writer) Write(p []byte) (int, error) {
-	width := w.width()
-	lines := strings.Split(string(p), "\n")
-	for i, line := range lines {
-		lines[i] = Wrap(line, width)
-	}
-
-	if _, err := io.WriteString(w.to, strings.Join(lines, "\n")); err != nil {
+	if _, err := io.WriteString(w.to, wrapLines(string(p), w.width())); err != nil {
 		return 0, err
 	}
 	return len(p), nil
@@ -83,10 +77,8 @@ func Height(w io.Writer, text string) int {
 	}
 
 	rows := 0
-	for line := range strings.SplitSeq(text, "\n") {
-		for part := range strings.SplitSeq(Wrap(line, width), "\n") {
-			rows += max(1, (Len(part)+width-1)/width) // the terminal breaks an overlong word
-		}
+	for line := range strings.SplitSeq(wrapLines(text, width), "\n") {
+		rows += max(1, (Len(line)+width-1)/width) // the terminal breaks an overlong word
 	}
 	return rows
 }

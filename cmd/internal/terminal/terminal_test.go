@@ -30,11 +30,12 @@ func TestWrap(t *testing.T) {
 			"it failed; run\n  pyservectl node revoke n1 to\n  remove it"},
 		{"long command", 20, "run pyservectl why 'a, to b' --team x; then wait",
 			"run\npyservectl why 'a, to b' --team x;\n  then wait"},
+		{"IPv6 argument", 20, "run pyservectl why [::1]:80 to see it", "run\npyservectl why [::1]:80\n  to see it"},
 		{"error prefix", 16, "pyservectl: no such route", "pyservectl: no\n  such route"},
 		{"last column", 40, "reason    the route has no healthy backend left",
 			"reason    the route has no healthy\n          backend left"},
 		{"narrow last column", 30, "  --data-dir DIR   directory for all state",
-			"  --data-dir DIR\n      directory for all state"},
+			"  --data-dir DIR\n        directory for all\n        state"},
 	} {
 		if got := Wrap(tt.line, tt.width); got != tt.want {
 			t.Errorf("%s: Wrap(%q, %d) = %q, want %q", tt.name, tt.line, tt.width, got, tt.want)
@@ -88,6 +89,36 @@ n2    down
 		if got := "\n" + Table(head, rows, width); got != want {
 			t.Errorf("at %d columns:%s\nwant:%s", width, got, want)
 		}
+	}
+}
+
+func TestFitHelp(t *testing.T) {
+	const examples = "  tool run --now  # starts it without any delay"
+	const help = `Run the tool, which has
+these steps:
+  1. it reads the whole file, and
+     validates it.
+
+Usage:
+  tool run
+
+Examples:
+` + examples + "\n"
+	const want = `Run the tool, which has these
+steps:
+  1. it reads the whole file,
+     and validates it.
+
+Usage:
+  tool run
+
+Examples:
+  # starts it without any
+  # delay
+  tool run --now
+`
+	if got := fitHelp(help, examples, 30); got != want {
+		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
 

@@ -30,8 +30,19 @@ func Wrap(line string, width int) string {
 	if width-Len(head) >= minColumn {
 		return fill(head, last, Len(head), width)
 	}
-	below := min(indent, 4) + 4
+	below := 4
+	if indent > 0 {
+		below = 8 // deeper than the flag names in help
+	}
 	return Wrap(strings.TrimRight(head, " "), width) + "\n" + fill(spaces(below), last, below, width)
+}
+
+func wrapLines(text string, width int) string {
+	lines := strings.Split(text, "\n")
+	for i, line := range lines {
+		lines[i] = Wrap(line, width)
+	}
+	return strings.Join(lines, "\n")
 }
 
 // fill appends the words of text to prefix, and indents each further line by indent columns.
@@ -77,7 +88,7 @@ func words(text string) []string {
 	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ' ' }) {
 		bare := plain(word)
 		quoted := inCommand && strings.Count(list[len(list)-1], "'")%2 == 1
-		if quoted || inCommand && !slices.Contains(connectives, bare) && !strings.HasPrefix(bare, "(") {
+		if quoted || inCommand && !endsCommand(bare) {
 			list[len(list)-1] += " " + word
 			inCommand = !clauseEnd.MatchString(bare) || strings.Count(list[len(list)-1], "'")%2 == 1
 			continue
@@ -86,6 +97,11 @@ func words(text string) []string {
 		inCommand = commandStart.MatchString(bare)
 	}
 	return list
+}
+
+// endsCommand reports whether word is the first one after a command, or an optional part of a synopsis.
+func endsCommand(word string) bool {
+	return slices.Contains(connectives, word) || strings.IndexAny(word, "([") == 0 && !strings.Contains(word, "]:")
 }
 
 // plain returns text without escape sequences.

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -115,6 +117,10 @@ func EventOf(e *operatorv1.Event) Event {
 	}
 }
 
+// minEventTableWidth is the width of the narrowest terminal with room for the MESSAGE column. On a narrower one,
+// each message has its own line.
+const minEventTableWidth = 100
+
 // event prints one event. The table has fixed column widths, because later rows are not known yet.
 func (p *EventPrinter) event(e Event) error {
 	const row = "%-20s  %-20s  %-21s  %s\n"
@@ -130,12 +136,18 @@ func (p *EventPrinter) event(e Event) error {
 		_, err := fmt.Fprintln(p.out, e.Kind)
 		return err
 	}
+	if e.Team != "" && e.Team != e.Subject {
+		e.Message = "team " + e.Team + ", " + e.Message
+	}
+
+	if width := terminal.Width(p.out); width > 0 && width < minEventTableWidth {
+		text := fmt.Sprintf("%s %s %s\n  %s", e.Time, e.Kind, output.Printable(e.Subject), output.Printable(e.Message))
+		_, err := fmt.Fprintln(p.out, strings.TrimSpace(text))
+		return err
+	}
 	if !p.headerPrinted {
 		p.headerPrinted = true
 		fmt.Fprintf(p.out, row, "TIME", "KIND", "SUBJECT", "MESSAGE")
-	}
-	if e.Team != "" && e.Team != e.Subject {
-		e.Message = "team " + e.Team + ", " + e.Message
 	}
 	_, err := fmt.Fprintf(p.out, row, e.Time, e.Kind, output.Printable(e.Subject), output.Printable(e.Message))
 	return err

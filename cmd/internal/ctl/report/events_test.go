@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -107,5 +108,17 @@ func TestEventsAfterAReconnect(t *testing.T) {
 		if strings.Join(got, " ") != c.want {
 			t.Errorf("%s: printed %s, want %s", c.name, got, c.want)
 		}
+	}
+}
+
+func TestEventsOnNarrowTerminal(t *testing.T) {
+	var screen strings.Builder
+	p := NewEventPrinter("table", terminal.Fixed(&screen, 50))
+	err := p.event(Event{Time: "2026-01-02T03:04:05Z", Kind: "node-left", Subject: "n1", Message: "drained"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := "2026-01-02T03:04:05Z node-left n1\n  drained\n"; screen.String() != want {
+		t.Errorf("got %q, want %q", screen.String(), want)
 	}
 }
