@@ -21,8 +21,8 @@ type session struct {
 
 	idleSince, idleDeadline int64 // on the sweeper's clock
 
-	// Guarded by sleepers.mu.
-	index    int   // position in sleepers.list plus one, or 0 if the session is not in the list
+	// Guarded by sleeperShard.mu.
+	index    int   // position in sleeperShard.list plus one, or 0 if the session is not in the list
 	retained *conn // non-nil for the first seconds of sleep; see retainConn
 }
 

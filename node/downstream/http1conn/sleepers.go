@@ -18,17 +18,27 @@ const retainConn = 2 * time.Second
 // socket readable and so resumes the session.
 type sleepers struct {
 	closed atomic.Bool // no connection can go to sleep
+	shards [16]sleeperShard
+}
 
+// sleeperShard holds the sessions whose number selects it.
+type sleeperShard struct {
 	mu   sync.Mutex // guards list
 	list []*session
+	_    [64]byte // keeps the shards on separate cache lines
+}
+
+func (all *sleepers) shardOf(s *session) *sleeperShard {
+	return &all.shards[s.number%uint32(len(all.shards))]
 }
 
 // add parks c's idle connection and takes ownership of c. It returns false if the connection must be closed
 // instead.
-func (l *sleepers) add(c *conn) bool {
+func (all *sleepers) add(c *conn) bool {
+	l := all.shardOf(c.session)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed.Load() {
+	if all.closed.Load() {
 		return false
 	}
 	s := c.session
@@ -44,7 +54,8 @@ func (l *sleepers) add(c *conn) bool {
 
 // wake removes s from the list of sleeping sessions and returns its conn, or nil if the conn has been released.
 // If expired is true, the connection must close.
-func (l *sleepers) wake(s *session) (c *conn, expired bool) {
+func (all *sleepers) wake(s *session) (c *conn, expired bool) {
+	l := all.shardOf(s)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c, s.retained = s.retained, nil
@@ -52,7 +63,7 @@ func (l *sleepers) wake(s *session) (c *conn, expired bool) {
 }
 
 // remove removes s and reports whether it was in the list. The caller holds mu.
-func (l *sleepers) remove(s *session) bool {
+func (l *sleeperShard) remove(s *session) bool {
 	if s.index == 0 {
 		return false
 	}
@@ -66,7 +77,13 @@ func (l *sleepers) remove(s *session) bool {
 
 // sweep closes the parked connections whose idle deadline has passed. It also releases the conn retained by a
 // session that has been idle for retainConn.
-func (l *sleepers) sweep(now int64) {
+func (all *sleepers) sweep(now int64) {
+	for i := range all.shards {
+		all.shards[i].sweep(now)
+	}
+}
+
+func (l *sleeperShard) sweep(now int64) {
 	var expired []*session
 	l.mu.Lock()
 	for i := len(l.list) - 1; i >= 0; i-- { // backwards, because remove moves the last element
@@ -86,7 +103,14 @@ func (l *sleepers) sweep(now int64) {
 }
 
 // idleConns returns the connections that became idle no later than latest.
-func (l *sleepers) idleConns(latest int64) (idle []multiplex.IdleConn) {
+func (all *sleepers) idleConns(latest int64) (idle []multiplex.IdleConn) {
+	for i := range all.shards {
+		idle = all.shards[i].appendIdle(idle, latest)
+	}
+	return idle
+}
+
+func (l *sleeperShard) appendIdle(idle []multiplex.IdleConn, latest int64) []multiplex.IdleConn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.list {
@@ -99,7 +123,7 @@ func (l *sleepers) idleConns(latest int64) (idle []multiplex.IdleConn) {
 
 // close closes the connection of s if it is still asleep in the idle period that began at since, and reports
 // whether it did.
-func (l *sleepers) close(s *session, since int64) bool {
+func (l *sleeperShard) close(s *session, since int64) bool {
 	l.mu.Lock()
 	removed := s.index != 0 && s.idleSince == since && l.remove(s)
 	l.mu.Unlock()

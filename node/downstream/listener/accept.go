@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster/backoff"
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 const (
@@ -15,11 +16,16 @@ const (
 	maxAcceptDelay = time.Second
 	// logInterval is the minimum time between two log messages of the same kind.
 	logInterval = 10 * time.Second
+	// backlogStreak is the number of consecutive accepts with a backlog after which another goroutine
+	// starts to accept.
+	backlogStreak = 4
+	// minHeadroom is the free capacity that additional accepting goroutines require. They never wait
+	// for capacity, so only the accept loop handles the connection limit.
+	minHeadroom = 64
 )
 
-// accept is the accept loop. It runs on a single goroutine: on two cores, a second goroutine did not raise
-// the connection rate, and it would need a separate SO_REUSEPORT socket, which lets the same user's other
-// processes hijack the port.
+// accept is the accept loop. It is the only goroutine that waits for connections, since each
+// connection would wake all waiting goroutines. Others join it while it cannot keep up.
 func (l *Listener) accept() {
 	if l.hold != nil {
 		select {
@@ -28,27 +34,66 @@ func (l *Listener) accept() {
 			return
 		}
 	}
+
 	failed := logLimiter{every: logInterval}
-	for pause := minAcceptDelay; ; {
-		tcp, err := l.acceptTCP()
-		if err == nil {
-			pause = minAcceptDelay
-			l.lastClient.Store(time.Now().UnixNano())
-			if !l.waitForCapacity(tcp) {
-				tcp.Close()
-				continue
-			}
-			tcp.UseBatcher(l.batcher)
-			l.openConns.Add(1)
-			l.limit.open.Add(1)
-			l.conns.Add(1)
-			l.dispatch(acceptedConn{tcp: tcp, config: l.tls(), eager: l.forwarder != nil && l.forwarder() != nil})
-			continue
+	pause := minAcceptDelay
+	streak := 0
+	handle := func(a socket.Accepted) (more bool) {
+		pause = minAcceptDelay
+		if l.waitForCapacity(a.Conn) {
+			l.admit(a)
+		} else {
+			a.Conn.Close()
 		}
-		if !l.backOff(err, pause, &failed) {
+
+		streak++
+		if !a.Backlog {
+			streak = 0
+		} else if streak%backlogStreak == 0 {
+			l.addAcceptor()
+		}
+		return !l.isDraining()
+	}
+	for {
+		err := l.acceptEach(handle)
+		if err == nil || !l.backOff(err, pause, &failed) {
 			return
 		}
 		pause = backoff.Next(pause, minAcceptDelay, maxAcceptDelay)
+	}
+}
+
+// addAcceptor starts a goroutine that accepts connections until the queue is empty, unless there is
+// already one per shard. Only the accept loop calls it.
+func (l *Listener) addAcceptor() {
+	if int(l.extraAcceptors.Load()) == len(l.shards)-1 || l.limit.Free() < minHeadroom {
+		return
+	}
+	l.extraAcceptors.Add(1)
+	l.accepts.Go(func() {
+		defer l.extraAcceptors.Add(-1)
+		// The accept loop gets the same errors, and handles them.
+		_ = l.socket.AcceptBacklog(func(a socket.Accepted) (more bool) {
+			l.admit(a)
+			return l.limit.Free() >= minHeadroom && !l.isDraining()
+		})
+	})
+}
+
+// admit passes a new connection to a worker.
+func (l *Listener) admit(a socket.Accepted) {
+	l.connOpened()
+	a.Conn.UseBatcher(l.batcher)
+	eager := a.Readable || l.forwarder != nil && l.forwarder() != nil
+	l.dispatch(l.shardOf(a.Conn), acceptedConn{tcp: a.Conn, config: l.tls(), eager: eager})
+}
+
+func (l *Listener) isDraining() bool {
+	select {
+	case <-l.draining:
+		return true
+	default:
+		return false
 	}
 }
 

@@ -50,9 +50,9 @@ func TestAcceptErrorsAreRetriedWithBackoff(t *testing.T) {
 			var at []time.Duration
 			start := time.Now()
 			l := newListener(l.socket, Options{ConnServer: &testServer{}, Logger: log.logger(), Limit: NewLimit(1, nil)}.withDefaults())
-			l.acceptTCP = func() (*socket.Conn, error) {
+			l.acceptEach = func(func(socket.Accepted) bool) error {
 				at = append(at, time.Since(start))
-				return nil, &net.OpError{Op: "accept", Net: "tcp", Err: os.NewSyscallError("accept4", errno)}
+				return &net.OpError{Op: "accept", Net: "tcp", Err: os.NewSyscallError("accept4", errno)}
 			}
 			l.Start()
 			time.Sleep(25 * time.Second) // fake time
@@ -76,13 +76,13 @@ func TestAcceptErrorsAreRetriedWithBackoff(t *testing.T) {
 
 func TestAcceptContinuesAfterError(t *testing.T) {
 	l := newTestListener(t, Options{})
-	take, failed := l.acceptTCP, false
-	l.acceptTCP = func() (*socket.Conn, error) {
+	take, failed := l.acceptEach, false
+	l.acceptEach = func(handle func(socket.Accepted) bool) error {
 		if !failed {
 			failed = true
-			return nil, os.NewSyscallError("accept4", syscall.EMFILE)
+			return os.NewSyscallError("accept4", syscall.EMFILE)
 		}
-		return take()
+		return take(handle)
 	}
 	l.Start()
 	defer drain(t, l)

@@ -15,7 +15,9 @@ const drainRetryInterval = time.Second
 func (l *Listener) Drain(ctx context.Context) error {
 	l.drainOnce.Do(func() {
 		close(l.draining)
-		l.idleWorkers.close()
+		for i := range l.shards {
+			l.shards[i].idleWorkers.close()
+		}
 		l.server.DisableKeepAlives() // before closing the socket, so that no client keeps a connection to a closed port
 		l.socket.Close()             // fails only if it is already closed
 	})
@@ -24,7 +26,9 @@ func (l *Listener) Drain(ctx context.Context) error {
 	go func() {
 		l.conns.Wait()
 		l.workers.Wait()
-		l.parked.stop()
+		for i := range l.shards {
+			l.shards[i].parked.stop()
+		}
 		close(ended)
 	}()
 	err := l.drainServer(ctx, ended)

@@ -20,7 +20,7 @@ func TestEagerConnectionWakesItsWorker(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	w := &idleWorkers{timeout: time.Hour, silence: time.NewTimer(time.Hour)} // endSilence never runs
+	w := &idleWorkers{limit: 1, timeout: time.Hour, silence: time.NewTimer(time.Hour)} // endSilence never runs
 	defer w.close()
 	s := w.acquireSlot()
 	w.pass(acceptedConn{tcp: socket.New(silent.(*net.TCPConn)), eager: true})

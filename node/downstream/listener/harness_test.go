@@ -2,6 +2,7 @@ package listener
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -184,6 +185,7 @@ func newTestListener(t testing.TB, o Options) *Listener {
 	if o.ConnServer == nil {
 		o.ConnServer = &testServer{}
 	}
+	o.shards = cmp.Or(o.shards, 1) // on any machine
 	l, err := Bind(t.Context(), "127.0.0.1:0", o)
 	if err != nil {
 		t.Fatal(err)

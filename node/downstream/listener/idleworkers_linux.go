@@ -10,18 +10,15 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-const (
-	// maxIdleWorkers limits the goroutines waiting for a connection. Excess workers exit.
-	maxIdleWorkers = 64
-	// maxSilence is the time a worker waits for a connection's first bytes; the actual wait is up to twice as
-	// long. The worker then serves the connection anyway, which starts the connection's timeouts.
-	maxSilence = 100 * time.Millisecond
-)
+// maxSilence is the time a worker waits for a connection's first bytes; the actual wait is up to twice as
+// long. The worker then serves the connection anyway, which starts the connection's timeouts.
+const maxSilence = 100 * time.Millisecond
 
 // idleWorkers is a LIFO pool of workers waiting for a connection. The most recently idle worker is reused first
 // because its stack is still in the CPU cache. A worker wakes once its assigned connection has data.
 type idleWorkers struct {
 	timeout time.Duration // idle time after which a worker exits
+	limit   int           // maximum number of idle workers
 
 	// mu guards the fields below. Each worker slot is in exactly one of the lists waiting, left and free.
 	mu      sync.Mutex
@@ -54,6 +51,16 @@ func (s *workerSlot) wake() {
 	s.poll.SetDeadline(time.Unix(1, 0)) // fails only after Close
 }
 
+// watch makes the worker's wait end once its connection is readable, and reports whether it succeeded.
+func (s *workerSlot) watch() bool {
+	fd, ok := s.conn.tcp.Descriptor()
+	if !ok || s.poll.Add(fd, unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP}) != nil {
+		return false
+	}
+	s.fd = fd
+	return true
+}
+
 // wait waits for the next connection. It returns false if the worker must exit.
 func (w *idleWorkers) wait() (next acceptedConn, ok bool) {
 	s := w.acquireSlot()
@@ -68,7 +75,7 @@ func (w *idleWorkers) wait() (next acceptedConn, ok bool) {
 func (w *idleWorkers) acquireSlot() *workerSlot {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.closed || len(w.waiting)+len(w.left) >= maxIdleWorkers {
+	if w.closed || len(w.waiting)+len(w.left) >= w.limit {
 		return nil
 	}
 	var s *workerSlot
@@ -129,10 +136,7 @@ func (w *idleWorkers) pass(a acceptedConn) bool {
 	w.unused = min(w.unused, last)
 	w.left = append(w.left, s)
 	s.conn, s.left = a, true
-	if fd, ok := a.tcp.Descriptor(); ok && !a.eager && !socket.Readable(uintptr(fd)) &&
-		s.poll.Add(fd, unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP}) == nil {
-		s.fd = fd
-	} else {
+	if a.eager || !s.watch() {
 		s.wake()
 	}
 	if w.silence == nil {

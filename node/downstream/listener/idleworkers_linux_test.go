@@ -14,9 +14,9 @@ import (
 )
 
 func countIdle(l *Listener) int {
-	l.idleWorkers.mu.Lock()
-	defer l.idleWorkers.mu.Unlock()
-	return len(l.idleWorkers.waiting)
+	l.shards[0].idleWorkers.mu.Lock()
+	defer l.shards[0].idleWorkers.mu.Unlock()
+	return len(l.shards[0].idleWorkers.waiting)
 }
 
 func TestWorkerIsReused(t *testing.T) {
@@ -61,7 +61,7 @@ func TestIdleWorkerEnds(t *testing.T) {
 		began <- struct{}{}
 		return false
 	}}})
-	l.idleWorkers.timeout = time.Millisecond
+	l.shards[0].idleWorkers.timeout = time.Millisecond
 	l.Start()
 	defer l.Drain(context.Background())
 	nodetest.Dial(t, l.Address())
@@ -140,7 +140,7 @@ func connPair(t *testing.T) (acceptedConn, net.Conn) {
 func TestUnusedWorkersEnd(t *testing.T) {
 	conn, client := connPair(t)
 	client.Write([]byte("x"))
-	w := idleWorkers{timeout: time.Hour}
+	w := idleWorkers{limit: maxIdleWorkers, timeout: time.Hour}
 	defer w.close()
 	unused, used := idleWorker(t, &w), idleWorker(t, &w)
 	w.endUnused() // both just became idle
@@ -159,7 +159,7 @@ func TestUnusedWorkersEnd(t *testing.T) {
 
 func TestWorkerWaitsForDataForAWhile(t *testing.T) {
 	conn, _ := connPair(t)
-	w := idleWorkers{timeout: time.Hour, silence: time.NewTimer(time.Hour)} // only the test calls endSilence
+	w := idleWorkers{limit: maxIdleWorkers, timeout: time.Hour, silence: time.NewTimer(time.Hour)} // only the test calls endSilence
 	worker := idleWorker(t, &w)
 	w.pass(conn)
 	w.endSilence()
@@ -184,7 +184,7 @@ func TestWorkerWaitsForDataForAWhile(t *testing.T) {
 func TestTimersAfterWorkersStop(t *testing.T) {
 	conn, client := connPair(t)
 	client.Write([]byte("x"))
-	w := idleWorkers{timeout: time.Hour}
+	w := idleWorkers{limit: maxIdleWorkers, timeout: time.Hour}
 	worker := idleWorker(t, &w)
 	w.endUnused()
 	w.pass(conn)

@@ -101,6 +101,8 @@ type Options struct {
 	SharePortWith *net.TCPListener
 	// FreeBind allows an address that no interface has yet, on Linux. Connections arrive once it is assigned.
 	FreeBind bool
+
+	shards int // set by tests; zero derives it from GOMAXPROCS
 }
 
 func (o *Options) validate() error {
@@ -129,13 +131,16 @@ func (o Options) withDefaults() Options {
 	if o.Limit == nil {
 		o.Limit = NewLimit(0, nil)
 	}
+	if o.shards == 0 {
+		o.shards = defaultShards()
+	}
 	return o
 }
 
 // Listener accepts connections on one address.
 type Listener struct {
 	socket           *socket.Listener
-	acceptTCP        func() (*socket.Conn, error) // socket.Accept; replaced in tests
+	acceptEach       func(func(socket.Accepted) bool) error // socket.AcceptEach; replaced in tests
 	server           ConnServer
 	tls              func() *tls.Config
 	forwarder        func() Forwarder // may be nil
@@ -150,6 +155,7 @@ type Listener struct {
 	closeAfterNext func() bool // Options.CloseAfterResponse
 
 	accepts           sync.WaitGroup
+	extraAcceptors    atomic.Int32   // goroutines in accepts besides the accept loop
 	conns             sync.WaitGroup // open connections, excluding upgraded ones
 	openConns         atomic.Int64   // number of connections in conns
 	pendingHandshakes pendingHandshakes
@@ -161,10 +167,9 @@ type Listener struct {
 	nextIdleScan time.Time  // earliest time of the next scan for idle connections
 
 	headerLog sharedLogLimiter
-	parked    parkedConns
 
-	workers     sync.WaitGroup // busy and idle workers
-	idleWorkers idleWorkers
+	workers sync.WaitGroup // busy and idle workers
+	shards  []shard
 
 	lastClient atomic.Int64 // time of the last connection open or close in Unix nanoseconds, or 0
 
@@ -199,7 +204,7 @@ func Bind(ctx context.Context, address string, o Options) (*Listener, error) {
 func newListener(socket *socket.Listener, o Options) *Listener {
 	l := &Listener{
 		socket:           socket,
-		acceptTCP:        socket.Accept,
+		acceptEach:       socket.AcceptEach,
 		server:           o.ConnServer,
 		tls:              o.TLS,
 		forwarder:        o.Forwarder,
@@ -213,11 +218,10 @@ func newListener(socket *socket.Listener, o Options) *Listener {
 		countFailure:     o.HandshakeFailed,
 		limit:            o.Limit,
 		limitLog:         logLimiter{every: logInterval},
-		idleWorkers:      idleWorkers{timeout: workerIdleTimeout},
 		draining:         make(chan struct{}),
 	}
 	l.mustClosePlain = func() bool { return o.TLS() != nil || o.CloseAfterResponse() || l.limit.isWaiting() }
-	l.parked.resume = l.dispatch
+	l.createShards(o.shards)
 	return l
 }
 

@@ -133,6 +133,7 @@ func (l *Listener) waitForCapacity(tcp *socket.Conn) bool {
 	if l.limit.Free() > 0 {
 		return true
 	}
+	l.lastClient.Store(time.Now().UnixNano())
 	l.limit.waiting.Add(1)
 	defer l.limit.waiting.Add(-1)
 	tick := time.NewTicker(capacityCheckInterval)

@@ -9,7 +9,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// parkedConns holds idle connections without a goroutine. A single, lazily started goroutine polls them all.
+// parkedConns holds a shard's idle connections, which have no goroutine. A single, lazily started goroutine
+// polls them all.
 type parkedConns struct {
 	resume func(acceptedConn) // passes a connection to a worker
 
@@ -18,16 +19,14 @@ type parkedConns struct {
 	poll   *socket.Poller // nil until the first connection is parked
 	closed bool           // after stop, no connection can be parked
 	done   chan struct{}  // closed when the goroutine exits
-	// byFD is indexed by file descriptor, which is stable because parked connections are not closed. It is split
-	// into pages, so that growing it leaves no garbage.
-	byFD []*[pageSize]parkedConn
+	// byFD is indexed by file descriptor, which is stable because parked connections are not closed. The blocks
+	// of other shards are nil.
+	byFD []*[blockSize]parkedConn
 
 	// Owned by the polling goroutine.
 	events [64]unix.EpollEvent
 	ready  []acceptedConn
 }
-
-const pageSize = 256
 
 type parkedConn struct {
 	tcp    *socket.Conn
@@ -36,10 +35,14 @@ type parkedConn struct {
 
 // slot returns the entry for fd. The caller holds mu.
 func (s *parkedConns) slot(fd int) *parkedConn {
-	for fd/pageSize >= len(s.byFD) {
-		s.byFD = append(s.byFD, new([pageSize]parkedConn))
+	block := fd / blockSize
+	for block >= len(s.byFD) {
+		s.byFD = append(s.byFD, nil)
 	}
-	return &s.byFD[fd/pageSize][fd%pageSize]
+	if s.byFD[block] == nil {
+		s.byFD[block] = new([blockSize]parkedConn)
+	}
+	return &s.byFD[block][fd%blockSize]
 }
 
 // add parks a connection and reports whether it succeeded. It fails if the system is out of memory or file descriptors.
@@ -102,7 +105,7 @@ func (s *parkedConns) takeReady() bool {
 	n := s.poll.Poll(s.events[:])
 	for _, e := range s.events[:n] {
 		c := s.slot(int(e.Fd))
-		s.ready = append(s.ready, acceptedConn{tcp: c.tcp, resume: c.resume})
+		s.ready = append(s.ready, acceptedConn{tcp: c.tcp, resume: c.resume, eager: true})
 		*c = parkedConn{}
 		s.poll.Remove(int(e.Fd)) // cannot fail for a registered descriptor
 	}

@@ -49,14 +49,21 @@ func waitForParked(t *testing.T, l *Listener, n int) {
 }
 
 func parkedCount(l *Listener) (n int) {
-	l.parked.mu.Lock()
-	defer l.parked.mu.Unlock()
-	for fd := range len(l.parked.byFD) * pageSize {
-		if l.parked.slot(fd).tcp != nil {
-			n++
-		}
+	for i := range l.shards {
+		n += len(parkedIn(&l.shards[i].parked))
 	}
 	return n
+}
+
+func parkedIn(s *parkedConns) (conns []*socket.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for fd := range len(s.byFD) * blockSize {
+		if tcp := s.slot(fd).tcp; tcp != nil {
+			conns = append(conns, tcp)
+		}
+	}
+	return conns
 }
 
 func TestParkedConnectionHasNoGoroutine(t *testing.T) {
@@ -92,13 +99,7 @@ func TestCloseReadResumesParkedConnection(t *testing.T) {
 	l := startTestListener(t, Options{ConnServer: server})
 	nodetest.Dial(t, l.Address())
 	waitForParked(t, l, 1)
-	l.parked.mu.Lock()
-	for fd := range len(l.parked.byFD) * pageSize {
-		if c := l.parked.slot(fd); c.tcp != nil {
-			c.tcp.CloseRead()
-		}
-	}
-	l.parked.mu.Unlock()
+	parkedIn(&l.shards[0].parked)[0].CloseRead()
 	<-server.ended
 }
 
@@ -106,7 +107,7 @@ func TestResumeManyConnections(t *testing.T) {
 	server := newParkingServer()
 	l := startTestListener(t, Options{ConnServer: server})
 	var clients []net.Conn
-	for range 3 * len(l.parked.events) {
+	for range 3 * len(l.shards[0].parked.events) {
 		clients = append(clients, nodetest.Dial(t, l.Address()))
 	}
 	waitForParked(t, l, len(clients))
@@ -160,7 +161,7 @@ func TestDrainWaitsForParkedConnections(t *testing.T) {
 func TestResumeWithoutParking(t *testing.T) {
 	server := newParkingServer()
 	l := newTestListener(t, Options{ConnServer: server})
-	l.parked.closed = true
+	l.shards[0].parked.closed = true
 	l.Start()
 	defer l.Drain(context.Background())
 	c := nodetest.Dial(t, l.Address())

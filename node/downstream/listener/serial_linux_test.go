@@ -9,23 +9,31 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// BenchmarkSerialAccept measures an iteration of the accept loop while connections are queued.
+func shardsOnLargeMachine() serialtest.Shards {
+	return serialtest.CountShards(func() int { return Options{}.withDefaults().shards })
+}
+
+// BenchmarkSerialAccept measures an iteration of the accept loop while connections are queued. A
+// listener has up to one accepting goroutine per shard.
 func BenchmarkSerialAccept(b *testing.B) {
 	const burst = 32
 	server := &closingServer{ended: make(chan struct{}, burst)}
 	l := newTestListener(b, Options{ConnServer: server})
 	queued := make(chan struct{})
 	var samples []time.Duration
-	var start time.Time
-	accepted := 0
-	l.acceptTCP = func() (*socket.Conn, error) {
-		if accepted++; accepted%burst == 1 {
-			<-queued
-		} else {
-			samples = append(samples, time.Since(start))
+	l.acceptEach = func(handle func(socket.Accepted) bool) error {
+		for range queued {
+			accepted := 0
+			start := time.Now()
+			l.socket.AcceptEach(func(a socket.Accepted) bool {
+				handle(a)
+				samples = append(samples, time.Since(start))
+				start = time.Now()
+				accepted++
+				return accepted < burst
+			})
 		}
-		start = time.Now()
-		return l.socket.Accept()
+		return nil
 	}
 	l.Start()
 	for range b.N/burst + 1 {
@@ -44,10 +52,21 @@ func BenchmarkSerialAccept(b *testing.B) {
 	}
 	close(queued)
 	drain(b, l)
-	serialtest.Report(b, serialtest.Median(samples))
+	shardsOnLargeMachine().Report(b, serialtest.Median(samples))
 }
 
-// BenchmarkSerialPark parks a connection and finds it readable. It leaves out the hand-off to a worker.
+// BenchmarkSerialConnectionCount measures the counters that all shards update for each connection.
+func BenchmarkSerialConnectionCount(b *testing.B) {
+	l := newTestListener(b, Options{})
+	defer l.Close()
+	opened := func(int) {
+		l.limit.Free()
+		l.connOpened()
+	}
+	serialtest.Measure(b, opened, func(int) { l.connClosed() })
+}
+
+// BenchmarkSerialPark parks a connection, finds it readable and hands it to an idle worker.
 func BenchmarkSerialPark(b *testing.B) {
 	l := newTestListener(b, Options{ConnServer: new(idleServer)})
 	defer l.Close()
@@ -56,16 +75,24 @@ func BenchmarkSerialPark(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer poll.Close()
-	parked := &parkedConns{poll: poll, resume: func(acceptedConn) {}}
+	workers := &l.shards[0].idleWorkers
+	defer workers.close()
+	parked := &parkedConns{poll: poll, resume: func(a acceptedConn) { workers.pass(a) }}
 	var conns [2]acceptedConn
 	for i := range conns {
 		fd := newRawClient(l).dial(b)
 		defer syscall.Close(fd)
 		syscall.Write(fd, []byte("x"))
-		if conns[i].tcp, err = l.acceptTCP(); err != nil {
+		if conns[i].tcp, err = l.socket.Accept(); err != nil {
 			b.Fatal(err)
 		}
 		defer conns[i].tcp.Close()
 	}
-	serialtest.Measure(b, func(core int) { parked.add(conns[core]) }, func(int) { parked.resumeReady(0) })
+
+	var slots [2]*workerSlot
+	shardsOnLargeMachine().Measure(b,
+		func(core int) { parked.add(conns[core]) },
+		func(core int) { slots[core] = workers.acquireSlot() },
+		func(int) { parked.resumeReady(0) },
+		func(core int) { workers.releaseSlot(slots[core]) })
 }

@@ -14,24 +14,29 @@ type acceptedConn struct {
 	config *tls.Config        // nil for plain HTTP
 	resume func() (idle bool) // returned by ConnServer.Serve; nil if never parked
 	http2  bool               // resume will serve HTTP/2 and has not been called yet
-	eager  bool               // do not wait for the client's data, because a TCP backend may speak first
+	eager  bool               // do not wait for the client's data: it has arrived, or a TCP backend may speak first
 }
 
-// workerIdleTimeout is the idle time after which a worker exits. The actual wait is up to twice as long.
-const workerIdleTimeout = 5 * time.Second
+const (
+	// workerIdleTimeout is the idle time after which a worker exits. The actual wait is up to twice as long.
+	workerIdleTimeout = 5 * time.Second
+	// A listener divides maxIdleWorkers among its shards, but allows each at least minIdleWorkers.
+	// Excess workers exit.
+	maxIdleWorkers, minIdleWorkers = 64, 8
+)
 
 // dispatch hands a connection to an idle worker or starts a new one. Reuse matters because a new goroutine
 // copies its stack three times during its first request.
-func (l *Listener) dispatch(a acceptedConn) {
-	if !l.idleWorkers.pass(a) {
-		l.workers.Go(func() { l.runWorker(a) })
+func (l *Listener) dispatch(s *shard, a acceptedConn) {
+	if !s.idleWorkers.pass(a) {
+		l.workers.Go(func() { l.runWorker(s, a) })
 	}
 }
 
 // runWorker serves its initial connection, then serves further dispatched connections until the worker must
 // exit.
-func (l *Listener) runWorker(a acceptedConn) {
-	for serving := true; serving; a, serving = l.idleWorkers.wait() {
+func (l *Listener) runWorker(s *shard, a acceptedConn) {
+	for serving := true; serving; a, serving = s.idleWorkers.wait() {
 		l.serve(a)
 	}
 }
@@ -42,10 +47,21 @@ func (l *Listener) serve(a acceptedConn) {
 			l.serveHTTP2(a)
 			return
 		}
-		if l.parked.add(a) {
+		if l.shardOf(a.tcp).parked.add(a) {
 			return // another goroutine may already be serving it
 		}
 	}
+	l.connClosed()
+}
+
+func (l *Listener) connOpened() {
+	l.lastClient.Store(time.Now().UnixNano())
+	l.openConns.Add(1)
+	l.limit.open.Add(1)
+	l.conns.Add(1)
+}
+
+func (l *Listener) connClosed() {
 	l.lastClient.Store(time.Now().UnixNano())
 	l.openConns.Add(-1)
 	l.limit.leave()

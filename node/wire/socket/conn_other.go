@@ -29,6 +29,9 @@ func Dial(ctx context.Context, network, address string) (net.Conn, error) {
 // UseBatcher does nothing on this system.
 func (c *Conn) UseBatcher(*batch.Batcher) {}
 
+// Descriptor returns false on this system.
+func (c *Conn) Descriptor() (int, bool) { return 0, false }
+
 // SkipBatch does nothing on this system.
 func (c *Conn) SkipBatch() {}
 

@@ -37,20 +37,20 @@ func setOption(fd uintptr, level, name, value int) {
 // Poll returns the events that are pending on fd, without blocking; see poll(2). ok is false if the kernel is out of
 // memory.
 func Poll(fd uintptr, events int16) (pending int16, ok bool) {
-	for {
-		socket, atOnce := unix.PollFd{Fd: int32(fd), Events: events}, unix.Timespec{}
-		_, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
-			uintptr(unsafe.Pointer(&socket)), 1, uintptr(unsafe.Pointer(&atOnce)), 0, 0, 0)
-		if errno != unix.EINTR {
-			return socket.Revents, errno == 0
-		}
-	}
+	socket := [...]unix.PollFd{{Fd: int32(fd), Events: events}}
+	ok = pollAll(socket[:])
+	return socket[0].Revents, ok
 }
 
-// Readable polls fd without blocking. It returns true on error.
-func Readable(fd uintptr) bool {
-	pending, ok := Poll(fd, unix.POLLIN)
-	return pending != 0 || !ok
+func pollAll(sockets []unix.PollFd) (ok bool) {
+	for {
+		var atOnce unix.Timespec
+		_, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
+			uintptr(unsafe.Pointer(&sockets[0])), uintptr(len(sockets)), uintptr(unsafe.Pointer(&atOnce)), 0, 0, 0)
+		if errno != unix.EINTR {
+			return errno == 0
+		}
+	}
 }
 
 // syscallError wraps errno in an [os.SyscallError] for the named system call. It returns nil if errno is 0.
