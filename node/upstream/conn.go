@@ -292,7 +292,7 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
-// Detach closes the descriptor, which the caller has duplicated, and frees the connection's memory. The
+// Detach closes c, whose descriptor the caller has duplicated or borrowed, and frees the connection's memory. The
 // connection counts as open until the returned Closer is closed. Detach requires a non-nil Plain and must not
 // be called concurrently with other methods.
 func (c *Conn) Detach() io.Closer {

@@ -37,6 +37,7 @@ func (s *session) start(t tunnel.Tunnel) error {
 	s.stats.open.Add(1)
 	s.server.Proxy.Meter.AddConnections(0, 1)
 	t.Owner, t.Ended = s.owner, s.ended
+	t.EndedNeverBlocks = true
 	err := s.server.Tunnels.Start(t)
 	if err != nil { // the node is stopping, and Start has closed both connections
 		s.ended(tunnel.Summary{Err: err})

@@ -144,9 +144,9 @@ func (e *epollTunnel) finish(err error) {
 }
 
 // cleanUp releases the tunnel's backend slot and calls the Ended callback. It is called once, without the lock
-// held. The callback may block, so it runs in a new goroutine.
+// held. A callback that may block runs in a new goroutine.
 func (e *epollTunnel) cleanUp() {
-	if e.onEnded != nil {
+	if e.endedMayBlock {
 		go e.report()
 		return
 	}

@@ -48,6 +48,7 @@ type epollTunnel struct {
 	batched         bool // a write is waiting in the reactor's batch
 	closing         bool
 	ended           bool
+	endedMayBlock   bool // onEnded needs its own goroutine
 	suspended       bool
 	deferred        func() // close requested while suspended, or nil
 }
@@ -344,6 +345,10 @@ func (e *epollTunnel) handleEOF(d direction) {
 		return
 	}
 	h.endedWithoutClose = true
+	if e.halves[d.opposite()].step == stepDone {
+		e.endDirection(d) // closing the sockets sends the FIN
+		return
+	}
 	if err := socket.Shutdown(uintptr(e.halves[d.opposite()].fd), unix.SHUT_WR); err != nil {
 		e.close(fmt.Errorf("half-close connection to %s: %w", d.to(), err))
 		return

@@ -23,13 +23,13 @@ func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
 	}
 	e := &epollTunnel{
 		tunnelInfo: tunnelInfo{owner: t.Owner, onEnded: t.Ended, webSocket: t.WebSocket}, set: s, reactor: r,
-		idle: cmp.Or(t.Idle, s.idle), lastActive: time.Since(r.began),
+		idle: cmp.Or(t.Idle, s.idle), lastActive: time.Since(r.began), endedMayBlock: t.Ended != nil && !t.EndedNeverBlocks,
 	}
 	e.halves[toBackend].frames.masked = true
 	if t.State != nil {
 		e.restore(t.State)
 	}
-	if !e.duplicateSockets(client, backend) {
+	if !e.takeSockets(client, backend) {
 		return false, nil
 	}
 	s.starts.RLock()
@@ -44,13 +44,15 @@ func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
 	r.mu.Lock()
 	defer r.unlock()
 	if r.register(e) != nil {
+		returnSocket(client, e.halves[toBackend].fd)
+		returnSocket(backend, e.halves[toClient].fd)
 		return false, nil
 	}
 	retained, err := s.add(e)
 	if err != nil {
-		r.remove(e)
 		t.Client.Close()
 		t.Backend.Close()
+		r.remove(e)
 		return true, err
 	}
 	detach(t.Client)
@@ -70,18 +72,35 @@ func kernelSocket(c net.Conn) syscall.Conn {
 	return tcpConn(c)
 }
 
-// duplicateSockets duplicates both descriptors so that the net.Conns can be closed. That frees their memory
+// takeSockets gets descriptors for both sockets, so that the net.Conns can be closed. That frees their memory
 // and stops Go's poller from also waking up for each message.
-func (e *epollTunnel) duplicateSockets(client, backend syscall.Conn) bool {
+func (e *epollTunnel) takeSockets(client, backend syscall.Conn) bool {
 	var err error
-	if e.halves[toBackend].fd, err = duplicateSocket(client); err != nil {
+	if e.halves[toBackend].fd, err = takeSocket(client); err != nil {
 		return false
 	}
-	if e.halves[toClient].fd, err = duplicateSocket(backend); err != nil {
-		socket.Close(uintptr(e.halves[toBackend].fd))
+	if e.halves[toClient].fd, err = takeSocket(backend); err != nil {
+		returnSocket(client, e.halves[toBackend].fd)
 		return false
 	}
 	return true
+}
+
+// takeSocket returns a descriptor that stays open when tcp is closed. tcp must be closed first.
+func takeSocket(tcp syscall.Conn) (int32, error) {
+	if c, ok := tcp.(*socket.Conn); ok {
+		if fd, ok := c.Lend(); ok {
+			return int32(fd), nil
+		}
+	}
+	return duplicateSocket(tcp)
+}
+
+// returnSocket undoes takeSocket.
+func returnSocket(tcp syscall.Conn, fd int32) {
+	if c, ok := tcp.(*socket.Conn); !ok || !c.Reclaim() {
+		socket.Close(uintptr(fd))
+	}
 }
 
 func (e *epollTunnel) closeSockets() {
@@ -104,7 +123,7 @@ func duplicateSocket(tcp syscall.Conn) (int32, error) {
 	return int32(dup), err
 }
 
-// detach closes c. The connection remains open through the duplicated descriptor. If c is a backend connection
+// detach closes c. The connection remains open through the tunnel's descriptor. If c is a backend connection
 // tracked by package upstream, it counts as open until backendSlot is closed.
 func detach(c net.Conn) (backendSlot io.Closer) {
 	if c, ok := c.(interface{ Detach() io.Closer }); ok {

@@ -270,13 +270,12 @@ func (r *reactor) register(t *epollTunnel) error {
 }
 
 // unregister undoes a partially completed call to register; end is the first direction that was not registered.
-// It removes the sockets from epoll explicitly. Closing the duplicated descriptors would not remove them,
-// because the original connections remain open.
+// It leaves the descriptors open.
 func (r *reactor) unregister(t *epollTunnel, end direction) {
 	for d := range end {
 		r.poll.Remove(int(t.halves[d].fd)) // cannot fail for a registered socket
 	}
-	r.remove(t)
+	r.freeSlot(t)
 }
 
 // remove closes the tunnel's descriptors, which also removes them from epoll, and frees its slot. A child

@@ -304,6 +304,7 @@ func TestFailedRegisterRemovesSocket(t *testing.T) {
 	}
 	p := &epollTunnel{reactor: r}
 	p.halves[toBackend].fd, p.halves[toClient].fd = fd, int32(plain)
+	defer p.closeSockets()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err := r.register(p); !errors.Is(err, syscall.EPERM) {
@@ -331,6 +332,7 @@ func TestRegisterAfterStop(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	defer p.closeSockets()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err := r.register(p); err == nil {

@@ -85,6 +85,7 @@ func (e *epollTunnel) resume() {
 		h.readable, h.readToEnd, h.queued = false, false, false // registering causes new events
 	}
 	if err := r.register(e); err != nil {
+		e.closeSockets()
 		e.finish(err)
 		return
 	}
@@ -100,7 +101,7 @@ func (e *epollTunnel) release() {
 	e.finish(ErrPassedOn)
 }
 
-// passOn hands an unstarted tunnel to the successor. e owns duplicates of the sockets.
+// passOn hands an unstarted tunnel to the successor. e owns descriptors of the sockets.
 func passOn(successor func(Suspended) bool, e *epollTunnel, t Tunnel) bool {
 	record := e.record()
 	record.live = nil
@@ -108,9 +109,9 @@ func passOn(successor func(Suspended) bool, e *epollTunnel, t Tunnel) bool {
 	if !successor(record) {
 		return false
 	}
-	e.closeSockets()
 	t.Client.Close()
 	t.Backend.Close()
+	e.closeSockets()
 	if t.Ended != nil {
 		t.Ended(Summary{Err: ErrPassedOn})
 	}

@@ -73,6 +73,9 @@ type Tunnel struct {
 	State *State
 	// Ended, if non-nil, is called once on a Set goroutine when the tunnel finishes. Close waits for it.
 	Ended func(Summary)
+	// EndedNeverBlocks allows calling Ended on a goroutine that serves other tunnels, or during a call of
+	// a Set method. Ended must then not use the Set.
+	EndedNeverBlocks bool
 }
 
 // Traffic counts the data forwarded in one direction, excluding the proxy's own Close frames.
@@ -197,7 +200,7 @@ func (s *Set) Totals() Totals {
 // support half-close, or on any error, the whole tunnel is closed.
 //
 // The connections must have no deadlines, and the caller must not use them afterwards. Plain TCP connections
-// are closed and replaced by duplicates of their sockets. The only possible error is ErrSetClosed, in which case
+// are closed, and the tunnel keeps their sockets. The only possible error is ErrSetClosed, in which case
 // the connections are closed and Ended is not called.
 func (s *Set) Start(t Tunnel) error {
 	if started, err := s.startOnReactor(t); started {

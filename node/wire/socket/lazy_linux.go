@@ -33,6 +33,7 @@ type lazySocket struct {
 	deadlines   *[2]time.Time // by direction, until registration; nil if none was set, as on most client connections
 	hasDeadline [2]bool       // by direction
 	closed      bool
+	lent        bool // the borrower closes fd; see Conn.Lend
 }
 
 type direction int
@@ -154,7 +155,7 @@ func (s *lazySocket) SyscallConn() (syscall.RawConn, error) { return s, nil }
 
 func (s *lazySocket) Close() error {
 	s.mu.Lock()
-	p, fd := s.polled.Load(), s.fd
+	p, fd, lent := s.polled.Load(), s.fd, s.lent
 	s.fd, s.closed = -1, true
 	s.leaveLoop()
 	s.mu.Unlock()
@@ -163,6 +164,8 @@ func (s *lazySocket) Close() error {
 		return closedError(p.file.Close())
 	case fd < 0:
 		return net.ErrClosed
+	case lent:
+		return nil
 	}
 	return Close(uintptr(fd))
 }
