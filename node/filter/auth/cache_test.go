@@ -3,6 +3,8 @@ package auth
 import (
 	"fmt"
 	"net/http"
+	"reflect"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -42,7 +44,7 @@ func TestCacheSizeFollowsBudgetAndActiveUsers(t *testing.T) {
 		least, most int
 	}{
 		"256 MiB":      {256 << 20, nil, users * time.Second, users, users},
-		"16 MiB":       {16 << 20, nil, users * time.Second, 4000, 5000},
+		"16 MiB":       {16 << 20, nil, users * time.Second, 8000, 10_000},
 		"large claims": {256 << 20, large, users * time.Second, 3500, 4096},
 		"short tokens": {256 << 20, nil, 1000 * time.Second, 1000, 2500},
 	} {
@@ -60,6 +62,53 @@ func TestCacheSizeFollowsBudgetAndActiveUsers(t *testing.T) {
 			t.Errorf("%s: %d entries, want %d to %d", name, n, c.least, c.most)
 		}
 	}
+}
+
+func TestCacheReturnsWhatWasStored(t *testing.T) {
+	fields := []Field{{Name: "X-User", Value: []byte("ann")}, {Name: "X-Groups"}}
+	for _, want := range []verified{
+		{},
+		{identity: Identity{User: "ann"}},
+		{identity: Identity{ID: "issuer client"}},
+		{identity: Identity{User: "ann", ID: "issuer ann"}, version: 1<<64 - 1},
+		{identity: Identity{User: "ann@example.com", ID: "issuer 17"}},
+		{identity: Identity{User: "joann", ID: "ann"}},
+		{identity: Identity{User: "ann", Fields: fields}},
+		{identity: Identity{Cookies: []string{"a=b"}}},
+		{renew: 1234},
+	} {
+		want.expires = time.UnixMilli(1e13) // beyond the range of UnixNano
+		c := newCache()
+		c.put(credentialsHash{1}, want, time.Now())
+		if got, _ := c.get(credentialsHash{1}); !reflect.DeepEqual(got, want) {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+		if got, ok := c.get(credentialsHash{0: 1, 15: 1}); ok {
+			t.Errorf("another hash: got %+v, want no entry", got)
+		}
+	}
+}
+
+func TestCacheMemoryPerToken(t *testing.T) {
+	const users, limit = 40_000, 200
+	heap := func() int64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	c, key, now := newCache(), newHashKey(), time.Now()
+
+	before := heap()
+	for i := range users {
+		user := fmt.Sprintf("%032x", i)
+		id := Identity{User: user, ID: "https://login.example.com/realms/shop " + user}
+		c.put(key.hash([]byte(user)), verified{identity: id, expires: now.Add(time.Hour)}, now)
+	}
+	if got := (heap() - before) / int64(len(c.entries)); got > limit {
+		t.Errorf("a token takes %d bytes, want at most %d", got, limit)
+	}
+	runtime.KeepAlive(c)
 }
 
 func TestPoliciesDoNotShareResults(t *testing.T) {
