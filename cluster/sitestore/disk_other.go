@@ -16,3 +16,9 @@ func StampOf(f *os.File) (Stamp, error) {
 	}
 	return Stamp{info.Size(), info.ModTime().UnixNano()}, nil
 }
+
+// IsLocal reports whether f is known to be on a local file system.
+func IsLocal(*os.File) bool { return false }
+
+// StampOfLocal is the same as [StampOf].
+func StampOfLocal(f *os.File) (Stamp, error) { return StampOf(f) }

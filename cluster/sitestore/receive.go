@@ -1,6 +1,7 @@
 package sitestore
 
 import (
+	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
@@ -21,6 +22,10 @@ const (
 	batchFiles = 2000
 	batchBytes = 64 << 20
 )
+
+// writeSize is the size of a write to a stored file. Linux sizes the page cache's folios by the
+// write, up to 2 MiB, and large folios make sendfile cheaper.
+const writeSize = 2 << 20
 
 // Hold protects a manifest's files from [Store.Collect] until release is called. Call it before [Store.Missing].
 func (s *Store) Hold(m *site.Manifest) (release func()) {
@@ -68,9 +73,10 @@ func (s *Store) receive(m *site.Manifest, files site.Selection, content io.Reade
 	defer os.RemoveAll(dir)
 	var batch []string
 	size, buf := int64(0), make([]byte, min(m.Size()+1, 256<<10))
+	w := bufio.NewWriterSize(nil, int(min(m.Size()+1, writeSize)))
 	for f := range m.Selected(files) {
 		name := filepath.Join(dir, f.Sum.String())
-		if err := writeVerified(name, content, f, buf); err != nil {
+		if err := writeVerified(name, content, f, w, buf); err != nil {
 			return diskError(cmp.Or(s.commitObjects(batch), err))
 		}
 		if batch, size = append(batch, name), size+f.Size; len(batch) == batchFiles || size >= batchBytes {
@@ -97,12 +103,13 @@ func (s *Store) receive(m *site.Manifest, files site.Selection, content io.Reade
 	return diskError(commit([]string{name}, s.manifests))
 }
 
-func writeVerified(name string, content io.Reader, f site.File, buf []byte) error {
+func writeVerified(name string, content io.Reader, f site.File, w *bufio.Writer, buf []byte) error {
 	to, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	return cmp.Or(copyVerified(to, content, f, buf), to.Close())
+	w.Reset(to)
+	return cmp.Or(copyVerified(w, content, f, buf), w.Flush(), to.Close())
 }
 
 // commitObjects stores files that were verified as they arrived, and records that they need no second check.

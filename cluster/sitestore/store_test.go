@@ -35,6 +35,16 @@ func put(t *testing.T, s *Store, contents ...string) *site.Manifest {
 	return m
 }
 
+func TestFilesAroundTheWriteSize(t *testing.T) {
+	s := New(t.TempDir())
+	contents := []string{strings.Repeat("a", writeSize+1), "b", strings.Repeat("c", writeSize), ""}
+	for i, f := range put(t, s, contents...).Files {
+		if got, err := os.ReadFile(s.object(f.Sum)); string(got) != contents[i] {
+			t.Errorf("file %d: got %d bytes and %v, want %d bytes", i, len(got), err, len(contents[i]))
+		}
+	}
+}
+
 func TestPullTransfersOnlyMissingFiles(t *testing.T) {
 	from, to := New(t.TempDir()), New(t.TempDir())
 	put(t, to, "shared")

@@ -26,6 +26,7 @@ type object struct {
 	data   []byte
 	file   *os.File
 	stamp  sitestore.Stamp // of file, when it was verified
+	local  bool            // see sitestore.IsLocal
 	refs   atomic.Int32    // the cache and the requests; used only with file
 	reused atomic.Bool     // the file has been served before
 }
@@ -34,6 +35,16 @@ func (o *object) release() {
 	if o.file != nil && o.refs.Add(-1) == 0 {
 		o.file.Close()
 	}
+}
+
+// unchanged reports whether o.file still has the content that was verified.
+func (o *object) unchanged() bool {
+	stampOf := sitestore.StampOf
+	if o.local {
+		stampOf = sitestore.StampOfLocal
+	}
+	stamp, err := stampOf(o.file)
+	return err == nil && stamp == o.stamp
 }
 
 // objects caches the store's files. Eviction is random, which keeps a hit free of bookkeeping; a miss costs
@@ -58,10 +69,7 @@ func (c *objects) acquire(sum site.Sum, size int64) (*object, error) {
 	}
 	c.mu.RUnlock()
 	if o != nil {
-		if o.file == nil {
-			return o, nil
-		}
-		if stamp, err := sitestore.StampOf(o.file); err == nil && stamp == o.stamp {
+		if o.file == nil || o.unchanged() {
 			return o, nil
 		}
 		c.evict(sum, o) // the file has changed on disk
@@ -110,31 +118,35 @@ func (c *objects) evict(sum site.Sum, o *object) {
 }
 
 func (c *objects) addLarge(sum site.Sum, f *os.File, stamp sitestore.Stamp) *object {
-	o := &object{file: f, stamp: stamp}
-	o.refs.Store(1)
+	o := &object{file: f, stamp: stamp, local: sitestore.IsLocal(f)}
+	o.refs.Store(2) // the cache and the caller
+
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.large[sum] != nil {
-		return o
-	}
-	for key, old := range c.large {
-		if len(c.large) < maxOpenFiles {
+	evicted := c.large[sum]
+	if evicted == nil && len(c.large) >= maxOpenFiles {
+		for key, old := range c.large {
+			delete(c.large, key)
+			evicted = old
 			break
 		}
-		delete(c.large, key)
-		old.release()
 	}
-	o.refs.Add(1)
 	c.large[sum] = o
+	c.mu.Unlock()
+
+	if evicted != nil {
+		evicted.release() // closing a file can block
+	}
 	return o
 }
 
 // reset empties the cache, so that its open descriptors do not keep deleted files on disk.
 func (c *objects) reset() {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, o := range c.large {
+	evicted := c.large
+	c.small, c.large, c.bytes = map[site.Sum]*object{}, map[site.Sum]*object{}, 0
+	c.mu.Unlock()
+
+	for _, o := range evicted {
 		o.release()
 	}
-	c.small, c.large, c.bytes = map[site.Sum]*object{}, map[site.Sum]*object{}, 0
 }

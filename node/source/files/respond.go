@@ -186,12 +186,13 @@ func (b *body) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// maxHotFile is the maximum size of an already open file that is assumed to be in the page cache. If the
-// assumption is wrong, the read stalls a processor for one short disk access.
+// maxHotFile is the maximum size of an already open local file that is assumed to be in the page
+// cache. If the assumption is wrong, the read stalls a processor for one short disk access.
 const maxHotFile = 256 << 10
 
 func (b *body) File() (_ *os.File, offset int64, hot bool) {
-	return b.file, b.offset, b.object != nil && b.object.reused.Load() && b.end <= maxHotFile
+	o := b.object
+	return b.file, b.offset, o != nil && o.local && o.reused.Load() && b.end <= maxHotFile
 }
 
 // Close does nothing: the request's state owns the file.
