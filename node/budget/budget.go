@@ -48,8 +48,12 @@ const (
 // Budget tracks a node's traffic memory. It is safe for concurrent use.
 type Budget struct {
 	limit, useCap int64
-	cached        atomic.Int64
 	cacheTooLarge chan struct{} // capacity 1
+
+	_                     [128]byte // each request that stores a response writes cached, and reads claimed
+	cached, cachedOffHeap atomic.Int64
+	_                     [128]byte
+	claimed               atomic.Int64 // used.Total(), for reading without mu
 
 	mu       sync.Mutex // guards the fields below
 	used     Amounts
@@ -152,6 +156,7 @@ func (b *Budget) reserveAllows(c client, use Use, n int64) bool {
 // add adjusts the memory charged to client c and its route by n bytes. n may be negative. The caller holds mu.
 func (b *Budget) add(c client, use Use, n int64) {
 	b.used[use] += n
+	b.claimed.Store(b.used.Total())
 	addTo(b.routes, c.route, use, n)
 	addTo(b.clients, c, use, n)
 	b.checkCache()

@@ -10,12 +10,8 @@ func (b *Budget) CacheLimit() int64 {
 	if b == nil {
 		return math.MaxInt64
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.cacheLimit()
+	return max(b.limit/2-b.claimed.Load(), 0)
 }
-
-func (b *Budget) cacheLimit() int64 { return max(b.limit/2-b.used.Total(), 0) }
 
 // AddCached records a change in the size of the cache.
 func (b *Budget) AddCached(n int64) {
@@ -24,12 +20,19 @@ func (b *Budget) AddCached(n int64) {
 	}
 }
 
-// Cached returns the size of the cache in bytes.
-func (b *Budget) Cached() int64 {
+// AddCachedOffHeap records a change in the part of the cache that is outside the Go heap.
+func (b *Budget) AddCachedOffHeap(n int64) {
+	if b != nil {
+		b.cachedOffHeap.Add(n)
+	}
+}
+
+// CachedOnHeap returns the size in bytes of the part of the cache that the garbage collector manages.
+func (b *Budget) CachedOnHeap() int64 {
 	if b == nil {
 		return 0
 	}
-	return b.cached.Load()
+	return max(b.cached.Load()-b.cachedOffHeap.Load(), 0)
 }
 
 // CacheTooLarge returns a channel that receives a value when memory budget claims have reduced the cache's size
@@ -43,7 +46,7 @@ func (b *Budget) CacheTooLarge() <-chan struct{} {
 
 // checkCache signals CacheTooLarge if the cache exceeds its size limit. The caller holds mu.
 func (b *Budget) checkCache() {
-	if b.cached.Load() > b.cacheLimit() {
+	if b.cached.Load() > b.CacheLimit() {
 		select {
 		case b.cacheTooLarge <- struct{}{}:
 		default:

@@ -55,7 +55,7 @@ type Link struct{ Text, URL string }
 // A FileReader is a [Response.Reader] of known length that never waits for the network.
 type FileReader interface {
 	// File returns the file and offset at which the body starts, for sendfile. The file is nil if the body is in
-	// memory. hot reports whether the file is small and probably in the page cache.
+	// memory. hot reports whether reading the file is unlikely to wait for a disk.
 	File() (f *os.File, offset int64, hot bool)
 }
 

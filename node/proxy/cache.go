@@ -89,12 +89,16 @@ func (x *Exchange) sendCached(r *filter.Response) *Failure {
 		r.Header.Buf = http1.AppendContentLength(r.Header.Buf, r.Length)
 	}
 	// Send the response head and the start of the body in a single write, unless the front end can use
-	// TakeStored instead.
+	// TakeStored or sendfile instead.
 	direct := r.Length > maxCopiedBody && !x.client.Secure && x.downstream.Version() < "2.0"
 	if x.streamed.Framing = b.in.Expect(r.Length); complete && r.Length > 0 && !direct {
 		if f := b.Fill(); f != nil {
 			return f
 		}
+	}
+	if reader, ok := r.Reader.(filter.FileReader); ok && direct {
+		file, offset, hot := reader.File()
+		x.streamed.File = FileSection{file, offset, hot}
 	}
 	return x.stream(r, &x.streamed)
 }

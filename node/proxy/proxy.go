@@ -185,7 +185,7 @@ func New(o Options) (*Proxy, error) {
 			Meter: o.Meter, Logger: o.Logger, accessLog: o.AccessLog, unrouted: o.Meter.Route(noRoute), sample: o.Sample,
 		},
 		tunnels: o.Tunnels, cookies: selection.NewCookies(), challenges: o.Challenges, mirrors: o.Mirrors, Loops: o.Loops,
-		memory: o.Memory, cache: cache.NewStore(o.Memory),
+		memory: o.Memory,
 	}
 	unread, err := meter.NewSet(meter.Options{Classes: Classes(), RejectReasons: RejectReasons()})
 	if err != nil {
@@ -201,6 +201,7 @@ func New(o Options) (*Proxy, error) {
 		p.Logger = slog.New(slog.DiscardHandler)
 	}
 	p.failures.Logger = p.Logger
+	p.cache = cache.NewStore(o.Memory, p.Logger)
 	p.SetClientTimeouts(cmp.Or(o.HeadTimeout, defaultHeadTimeout), cmp.Or(o.IdleTimeout, defaultIdleTimeout))
 	return p, nil
 }

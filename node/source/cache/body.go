@@ -3,8 +3,10 @@ package cache
 import (
 	"bytes"
 	"io"
+	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pyserve/pyserve/node/filter"
 )
@@ -13,7 +15,11 @@ import (
 // it, so slow clients cannot hold memory beyond the store's limit.
 type body struct {
 	store *Store
-	data  []byte // immutable once the body is complete
+	// data is immutable once the body is complete. If file is set, data is its mapping, and must not
+	// be read without a reference.
+	data []byte
+	file *os.File
+	hits atomic.Int32 // see reader.File
 
 	usage             sync.Mutex // guards the three fields below
 	entries, requests int32      // references
@@ -36,13 +42,17 @@ func newBody(s *Store) *body { return &body{store: s, requests: 1} }
 func (b *body) retain() { b.refer(0, 1) }
 
 // release drops a request's reference. b may be nil.
-func (b *body) release() { b.refer(0, -1) }
+func (b *body) release() {
+	if last := b.refer(0, -1); last && b.file != nil {
+		b.closeFile()
+	}
+}
 
-// refer adds entries and requests to the body's cache entry and request reference counts, respectively. b may be
-// nil.
-func (b *body) refer(entries, requests int32) {
+// refer adds entries and requests to the body's cache entry and request reference counts, respectively, and
+// reports whether it dropped the last reference. b may be nil.
+func (b *body) refer(entries, requests int32) (last bool) {
 	if b == nil {
-		return
+		return false
 	}
 	b.usage.Lock()
 	defer b.usage.Unlock()
@@ -52,9 +62,11 @@ func (b *body) refer(entries, requests int32) {
 	if wasHeld != (b.requests > 0) {
 		b.store.held.Add(int64(requests) * b.charged)
 	}
-	if b.entries+b.requests == 0 {
-		b.store.charge(-b.charged)
+	if b.entries+b.requests > 0 {
+		return false
 	}
+	b.store.charge(-b.charged)
+	return true
 }
 
 // reserve charges n bytes of the store's capacity to the body, and reports whether the store had room. The
@@ -110,8 +122,13 @@ func (b *body) variant(name string, t filter.Transformer) ([]byte, bool) {
 
 // reader reads a complete body, or a range of it.
 type reader struct {
-	body *body
-	rest []byte
+	body      *body
+	rest      []byte
+	isVariant bool // rest is not a part of body.data
+
+	// The stored response and its shard, for a hit; otherwise nil.
+	entry *entry
+	shard *shard
 }
 
 func (r *reader) Read(p []byte) (int, error) {
@@ -140,7 +157,7 @@ func (r *reader) SelectVariant(name string, t filter.Transformer) (int64, bool) 
 	}
 	data, ok := r.body.variant(name, t)
 	if ok {
-		r.rest = data
+		r.rest, r.isVariant = data, true
 	}
 	return int64(len(data)), ok
 }

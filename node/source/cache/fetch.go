@@ -34,9 +34,9 @@ func (t *transaction) bypass() *filter.Response {
 func (t *transaction) fetch() *filter.Response {
 	stores := t.c.Request.Method == http1.GET && !t.request.noStore
 	if stores {
-		t.pending = t.store.announce(t.route, t.key, t.urlEnd)
+		t.pending = t.shard.announce(t.route, t.key, t.urlEnd)
 		if t.entry != nil && t.entry.removed.Load() { // a purge after the lookup missed the pending entry
-			t.setEntry(nil)
+			t.setEntry(nil, nil)
 		}
 		// Replace the client's validators only if the response is likely to be stored. A response that is
 		// probably private is requested with the client's validators, to allow a 304.
@@ -45,8 +45,8 @@ func (t *transaction) fetch() *filter.Response {
 	requested := time.Now()
 	r, err := t.origin.Fetch()
 	if err == nil && t.entry != nil && t.outdates(r) {
-		t.store.discard(t.entry)
-		if t.setEntry(nil); stores && r.Status == http.StatusNotModified {
+		t.shard.discard(t.entry)
+		if t.setEntry(nil, nil); stores && r.Status == http.StatusNotModified {
 			r, err = t.origin.Fetch() // without validators
 		}
 	}
@@ -63,7 +63,7 @@ func (t *transaction) fetch() *filter.Response {
 			return nil
 		}
 		t.result = meter.CacheStale
-		return t.respond(t.entry)
+		return t.respond()
 	}
 	switch {
 	case !stores:
@@ -152,14 +152,14 @@ func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
 		return false
 	}
 	from, buffered := t.origin.Body()
-	store, pending, waiting, uncacheable := t.store, t.pending, t.flight, t.uncacheableMarker()
+	sh, pending, waiting, uncacheable := t.shard, t.pending, t.flight, t.uncacheableMarker()
 	f := &fill{from: from, body: e.body, length: r.Length, limit: limit, end: func(err error) {
 		switch {
 		case err == errNoRoom:
-			store.put(uncacheable)
+			sh.put(uncacheable)
 			waiting.finish(pass)
-		case err == io.EOF && store.commit(pending, marker, e):
-			store.forget(uncacheable.slot)
+		case err == io.EOF && sh.commit(pending, marker, e):
+			sh.forget(uncacheable.slot)
 		}
 		waiting.finish(retry)
 	}}
@@ -171,7 +171,7 @@ func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
 	}
 	f.run()
 	t.stored = f.err == io.EOF
-	t.reader = reader{body: e.body, rest: e.body.data}
+	t.reader = reader{body: t.fetched, rest: t.fetched.data}
 	r.Reader = &t.reader
 	return true
 }
@@ -185,14 +185,14 @@ func (t *transaction) skipStore(status int) {
 	}
 	if t.entry != nil && status != http.StatusPreconditionFailed && status != http.StatusRequestedRangeNotSatisfiable &&
 		status != http.StatusTooManyRequests {
-		t.store.discard(t.entry)
+		t.shard.discard(t.entry)
 	}
 	// Store an uncacheable marker only when needed: most uncacheable URLs are never requested concurrently, and
 	// their markers would evict cached responses.
 	if status != http.StatusNotModified &&
 		(t.flight.hasWaiters() || t.passed || t.ownValidators && t.conditional || t.detached ||
 			t.flight == nil && t.knownUncacheable()) {
-		t.store.put(t.uncacheableMarker())
+		t.shard.put(t.uncacheableMarker())
 	}
 	t.flight.finish(pass)
 }
@@ -208,15 +208,15 @@ func (t *transaction) freshen(update *filter.Response, requested time.Time) *fil
 	old := t.entry
 	h := updatedHeader(old.header, &update.Header)
 	if e, marker := t.newEntry(old.status, &h, requested); e != nil {
-		e.body = old.body
+		e.body = t.body
 		e.visited.Store(true)
-		t.stored = t.store.commit(t.pending, marker, e)
+		t.stored = t.shard.commit(t.pending, marker, e)
 		t.flight.finish(retry)
 	} else {
 		t.skipStore(old.status)
 	}
 	t.result = meter.CacheRevalidated
-	return t.respondWith(old.status, h.Buf, old.body) // with this client's own headers, such as Set-Cookie
+	return t.respondWith(old.status, h.Buf, t.body) // with this client's own headers, such as Set-Cookie
 }
 
 // completeInBackground fetches the whole response after a 206, if it looks cacheable. The client's range is
@@ -236,7 +236,7 @@ func (t *transaction) refresh() bool {
 		return true // the next GET refreshes it
 	}
 	if t.flight == nil {
-		f, leads := t.store.join(t.route, t.flightKey())
+		f, leads := t.shard.join(t.route, t.flightKey())
 		if !leads {
 			return true
 		}

@@ -17,25 +17,25 @@ const (
 // A flight is a fetch that other requests for the same key wait for.
 type flight struct {
 	slot
-	store   *Store
+	shard   *shard
 	started time.Time
 	done    chan struct{}
 	once    sync.Once
 	outcome outcome // set before done is closed
-	joined  bool    // guarded by Store.mu
+	joined  bool    // guarded by shard.mu
 }
 
 // join returns the in-flight fetch for key, creating it if necessary. leads reports whether this call created
 // the flight, in which case the caller must finish it.
-func (s *Store) join(route *Route, key []byte) (f *flight, leads bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if f = s.flights[slot{route, string(key)}]; f != nil {
+func (sh *shard) join(route *Route, key []byte) (f *flight, leads bool) {
+	sh.mu.Lock()
+	defer sh.unlock()
+	if f = sh.flights[slot{route, string(key)}]; f != nil {
 		f.joined = true
 		return f, false
 	}
-	f = &flight{slot: slot{route, string(key)}, store: s, started: time.Now(), done: make(chan struct{})}
-	s.flights[f.slot] = f
+	f = &flight{slot: slot{route, string(key)}, shard: sh, started: time.Now(), done: make(chan struct{})}
+	sh.flights[f.slot] = f
 	return f, true
 }
 
@@ -44,8 +44,8 @@ func (f *flight) hasWaiters() bool {
 	if f == nil {
 		return false
 	}
-	f.store.mu.RLock()
-	defer f.store.mu.RUnlock()
+	f.shard.mu.RLock()
+	defer f.shard.mu.RUnlock()
 	return f.joined
 }
 
@@ -55,9 +55,9 @@ func (f *flight) finish(o outcome) {
 		return
 	}
 	f.once.Do(func() {
-		f.store.mu.Lock()
-		delete(f.store.flights, f.slot)
-		f.store.mu.Unlock()
+		f.shard.mu.Lock()
+		delete(f.shard.flights, f.slot)
+		f.shard.unlock()
 		f.outcome = o
 		close(f.done)
 	})

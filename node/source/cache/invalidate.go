@@ -15,7 +15,7 @@ func (s *Store) Invalidate(c *filter.Context, r *filter.Response) {
 	case http1.GET, http1.HEAD, http1.OPTIONS, http1.TRACE:
 		return
 	}
-	if r.Status >= http.StatusBadRequest || c.Call || !s.inUse.Load() {
+	if r.Status >= http.StatusBadRequest || c.Call || len(*s.queryKeys.Load()) == 0 {
 		return
 	}
 	host := publicHost(c)
@@ -41,22 +41,24 @@ func (s *Store) Invalidate(c *filter.Context, r *filter.Response) {
 // invalidate removes the entries of a URL from all routes, whichever query parameters their keys include.
 func (s *Store) invalidate(host, path, query []byte, hasQuery bool) {
 	var space [256]byte
-	var found []string
-	s.mu.RLock() // most writes have nothing to invalidate, and must not block hits
-	for _, route := range s.queryKeys {
-		if e := s.urls[string(route.appendURL(space[:0], host, path, query, hasQuery))]; e != nil {
-			found = append(found, e.url)
-		}
+	for _, route := range *s.queryKeys.Load() {
+		key := route.appendURL(space[:0], host, path, query, hasQuery)
+		s.shardOf(key).invalidate(key)
 	}
-	s.mu.RUnlock()
-	if found == nil {
+}
+
+// invalidate removes the stored and pending entries of a URL.
+func (sh *shard) invalidate(url []byte) {
+	sh.mu.RLock() // most writes have nothing to invalidate, and must not block hits
+	found := sh.urls[string(url)] != nil
+	sh.mu.RUnlock()
+	if !found {
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, key := range found {
-		for e := s.urls[key]; e != nil; e = s.urls[key] {
-			s.remove(e)
-		}
+
+	sh.mu.Lock()
+	defer sh.unlock()
+	for e := sh.urls[string(url)]; e != nil; e = sh.urls[string(url)] {
+		sh.remove(e)
 	}
 }

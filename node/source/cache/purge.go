@@ -81,7 +81,7 @@ func parseTarget(text string) (target, bool) {
 }
 
 // selects reports whether e must be removed. The tags of a pending entry are not known yet, so a tag purge is
-// recorded in the entry instead. The caller holds Store.mu.
+// recorded in the entry instead. The caller holds shard.mu.
 func (p *purge) selects(e *entry) bool {
 	switch {
 	case !model.PurgeCovers(p.scope, e.route.name):

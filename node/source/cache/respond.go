@@ -15,10 +15,12 @@ import (
 // maxPosition is the upper bound to which byte positions in a range are clamped.
 const maxPosition = 1 << 58
 
-// respond serves a stored response.
-func (t *transaction) respond(e *entry) *filter.Response {
+// respond serves the stored response that lookup has found.
+func (t *transaction) respond() *filter.Response {
+	e := t.entry
 	t.served = e
-	r := t.respondWith(e.status, e.header, e.body)
+	r := t.respondWith(e.status, e.header, t.body)
+	t.reader.entry, t.reader.shard = e, t.shard
 	r.Header.Buf = strconv.AppendInt(append(r.Header.Buf, "Age: "...), int64(e.age(t.now)/time.Second), 10)
 	r.Header.Buf = append(r.Header.Buf, "\r\n"...)
 	return r

@@ -3,6 +3,7 @@ package cache
 import (
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"runtime"
 	"sync"
@@ -21,12 +22,17 @@ type bodyOrigin struct {
 
 func (o bodyOrigin) Body() (io.Reader, bool) { return o.body, false }
 
+func newTestStore() *Store { return NewStore(nil, slog.New(slog.DiscardHandler)) }
+
+var testRoute = &Route{maxObject: 1 << 30}
+
 // fetching returns a transaction that leads the fetch of a URL.
 func fetching(s *Store, url string, body io.Reader) *transaction {
-	t := &transaction{route: &Route{maxObject: 1 << 30}, store: s, origin: bodyOrigin{body: body}}
+	t := &transaction{route: testRoute, store: s, origin: bodyOrigin{body: body}}
 	t.key, t.urlEnd = []byte(url), len(url)
-	t.pending = s.announce(t.route, t.key, t.urlEnd)
-	t.flight, _ = s.join(t.route, t.flightKey())
+	t.shard = s.shardOf(t.key)
+	t.pending = t.shard.announce(t.route, t.key, t.urlEnd)
+	t.flight, _ = t.shard.join(t.route, t.flightKey())
 	return t
 }
 
@@ -39,6 +45,36 @@ func download(s *Store, url string, size, length int64) *transaction {
 	return t
 }
 
+// hit returns a transaction that holds the stored response for a URL, or nil.
+func hit(s *Store, url string) *transaction {
+	t := &transaction{route: testRoute, store: s, shard: s.shardOf([]byte(url))}
+	t.setEntry(t.shard.get(t.route, []byte(url)))
+	if t.entry == nil {
+		return nil
+	}
+	t.reader = reader{body: t.body, rest: t.body.data, entry: t.entry, shard: t.shard}
+	return t
+}
+
+// isStored reports whether a URL is stored, and counts as a use of it.
+func isStored(s *Store, url string) bool {
+	t := hit(s, url)
+	if t != nil {
+		t.Reset()
+	}
+	return t != nil
+}
+
+// wantNoLeaks empties the store, and checks that nothing stays charged.
+func wantNoLeaks(t *testing.T, s *Store) {
+	t.Helper()
+	s.removeFunc(func(*entry) bool { return true })
+	got := [...]int64{s.used.Load(), s.held.Load(), int64(s.Stats().Responses), int64(s.files.open), s.files.bytes}
+	if got != [len(got)]int64{} {
+		t.Errorf("an empty store has %v used bytes, held bytes, responses, files and file bytes", got)
+	}
+}
+
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
@@ -46,7 +82,7 @@ func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 func TestSlowClientsDoNotEmptyTheStore(t *testing.T) {
 	const size = 1 << 20
 	for _, length := range []int64{size, -1} {
-		s := NewStore(nil)
+		s := newTestStore()
 		s.maxBytes.Store(8 * size)
 		for i := range 100 {
 			download(s, fmt.Sprint("small", i), 1000, 1000).Reset()
@@ -66,23 +102,20 @@ func TestSlowClientsDoNotEmptyTheStore(t *testing.T) {
 		for _, request := range stalled {
 			request.Reset()
 		}
-		s.removeFunc(func(*entry) bool { return true })
-		if used, held := s.used.Load(), s.held.Load(); used != 0 || held != 0 {
-			t.Errorf("length %d: an empty store has %d bytes used and %d held", length, used, held)
-		}
+		wantNoLeaks(t, s)
 	}
 }
 
 func TestScanAdmitsLookups(t *testing.T) {
-	s := NewStore(nil)
+	sh := &newTestStore().shards[0]
 	for i := range 100 * scanBatch {
-		s.announce(&Route{}, fmt.Append(nil, i), len(fmt.Sprint(i)))
+		sh.announce(&Route{}, fmt.Append(nil, i), len(fmt.Sprint(i)))
 	}
 	done, admitted := make(chan struct{}), false
 	lookup := sync.OnceFunc(func() {
-		go func() { s.get(nil, nil); close(done) }()
+		go func() { sh.get(nil, nil); close(done) }()
 	})
-	s.removeFunc(func(*entry) bool {
+	sh.removeFunc(func(*entry) bool {
 		lookup()
 		select {
 		case <-done:
@@ -97,7 +130,7 @@ func TestScanAdmitsLookups(t *testing.T) {
 }
 
 func TestScanFindsResponsesStoredMeanwhile(t *testing.T) {
-	s := NewStore(nil)
+	s := newTestStore()
 	var fetches []*transaction
 	for i := range 100 * scanBatch {
 		fetches = append(fetches, fetching(s, fmt.Sprint(i), nil))
@@ -106,7 +139,7 @@ func TestScanFindsResponsesStoredMeanwhile(t *testing.T) {
 	commit := sync.OnceFunc(func() {
 		running.Go(func() {
 			for _, f := range fetches {
-				s.commit(f.pending, nil, f.entryAt(f.key))
+				f.shard.commit(f.pending, nil, f.entryAt(f.key))
 			}
 		})
 	})
@@ -115,7 +148,11 @@ func TestScanFindsResponsesStoredMeanwhile(t *testing.T) {
 		runtime.Gosched()
 		return true
 	})
-	if running.Wait(); len(s.entries) != 0 {
-		t.Errorf("%d responses escaped the scan", len(s.entries))
+	running.Wait()
+
+	for i := range s.shards {
+		if n := len(s.shards[i].entries); n != 0 {
+			t.Errorf("%d responses in shard %d escaped the scan", n, i)
+		}
 	}
 }

@@ -23,6 +23,7 @@ const maxWaitTime = 10 * time.Second
 type transaction struct {
 	route  *Route
 	store  *Store
+	shard  *shard // of the request's URL; set by prepare
 	c      *filter.Context
 	origin source.Origin
 	now    time.Time
@@ -41,7 +42,8 @@ type transaction struct {
 	forwarded          filter.Header // valid if hasForwarded is set
 	hasForwarded       bool
 
-	entry         *entry  // the result of lookup, whose body is retained
+	entry         *entry  // the result of lookup
+	body          *body   // of entry; retained
 	pending       *entry  // placeholder for the response being fetched
 	flight        *flight // the flight that this request leads
 	fetched       *body   // retained
@@ -65,22 +67,20 @@ func (rt *Route) begin(c *filter.Context, s *Store, o source.Origin) *transactio
 // Reset releases the request's resources and keeps its buffers.
 func (t *transaction) Reset() {
 	if t.pending != nil {
-		t.store.discard(t.pending)
+		t.shard.discard(t.pending)
 	}
 	t.flight.finish(retry)
 	t.fetched.release()
-	t.setEntry(nil)
+	t.setEntry(nil, nil)
 	key, scratch, forwarded := t.key, t.scratch, t.forwarded.Buf
 	if *t = (transaction{}); cap(key)+cap(scratch)+cap(forwarded) <= http1.MaxHead {
 		t.key, t.scratch, t.forwarded.Buf = key, scratch, forwarded
 	}
 }
 
-func (t *transaction) setEntry(e *entry) {
-	if t.entry != nil {
-		t.entry.body.release()
-	}
-	t.entry = e
+func (t *transaction) setEntry(e *entry, b *body) {
+	t.body.release()
+	t.entry, t.body = e, b
 }
 
 func (t *transaction) serve() *filter.Response {
@@ -102,7 +102,7 @@ func (t *transaction) serve() *filter.Response {
 		if t.flight != nil || last != retry || waits == maxWaits || !t.mayCollapse(e) {
 			return t.fetch()
 		}
-		f, leads := t.store.join(t.route, t.flightKey())
+		f, leads := t.shard.join(t.route, t.flightKey())
 		if leads {
 			t.flight = f
 			continue // the previous flight may have finished since the lookup
@@ -141,7 +141,7 @@ func (t *transaction) serveStored(e *entry, waited bool, last outcome) *filter.R
 		return nil
 	}
 	t.flight.finish(retry)
-	return t.respond(e)
+	return t.respond()
 }
 
 // prepare parses the request and builds its key. It reports false if the request bypasses the cache.
@@ -154,6 +154,7 @@ func (t *transaction) prepare() bool {
 	query, hasQuery := r.Query()
 	t.key = t.route.appendURL(t.key[:0], publicHost(c), c.Target.Path, query, hasQuery)
 	t.urlEnd = len(t.key)
+	t.shard = t.store.shardOf(t.key)
 	t.key = t.route.appendOrigin(t.key, c, t.origin.Part())
 	var others bool
 	h := &filter.Header{}
@@ -244,17 +245,17 @@ func (t *transaction) selectVariant(vary []string) bool {
 // lookup sets t.entry to the stored response for the request, fresh or stale, or to nil.
 func (t *transaction) lookup() *entry {
 	t.key, t.forward = t.key[:t.primaryEnd], "uri-miss"
-	t.setEntry(t.store.get(t.route, t.key))
-	if e := t.entry; e != nil && e.body == nil {
+	t.setEntry(t.shard.get(t.route, t.key))
+	if e := t.entry; e != nil && t.body == nil {
 		t.entry, t.forward = nil, "vary-miss"
 		if t.selectVariant(e.vary) {
-			t.setEntry(t.store.get(t.route, t.key))
+			t.setEntry(t.shard.get(t.route, t.key))
 		}
 	}
 	switch e := t.entry; {
 	case e == nil:
 	case e.audience < t.audience || t.store.hides(e.received, t.now):
-		t.setEntry(nil)
+		t.setEntry(nil, nil)
 		t.forward = "miss"
 	case e.staleness(t.now) < 0:
 		t.forward = "request"
@@ -305,6 +306,6 @@ func (t *transaction) mayCollapse(e *entry) bool {
 }
 
 func (t *transaction) knownUncacheable() bool {
-	marker := t.store.get(t.route, t.flightKey())
+	marker, _ := t.shard.get(t.route, t.flightKey())
 	return marker != nil && marker.staleness(t.now) < 0
 }

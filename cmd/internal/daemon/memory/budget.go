@@ -103,7 +103,7 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 		}
 		used, _ := b.Usage()
 		metrics.Read(samples)
-		heap, cached := int64(samples[0].Value.Uint64()), b.Cached()
+		heap, cached := int64(samples[0].Value.Uint64()), b.CachedOnHeap()
 		if fresh {
 			other = estimateOther(other, heap-cached)
 		}
