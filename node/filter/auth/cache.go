@@ -3,6 +3,7 @@ package auth
 import (
 	"crypto/rand"
 	"crypto/sha256"
+	"math"
 	"strings"
 	"sync"
 	"time"
@@ -34,15 +35,16 @@ type entryKey [16]byte
 
 // entry is the compact form of a verified. A busy node holds one for each active user.
 type entry struct {
-	names            string // Identity.ID, followed by Identity.User unless the ID ends with it
-	idEnd, userStart uint32 // offsets in names
-	expires          int64  // in Unix milliseconds
-	version          uint64
-	extra            *entryExtra // nil if empty
+	id        string
+	userStart uint32 // Identity.User is id[userStart:], unless extra has it
+	expires   uint32 // in Unix seconds, rounded down
+	version   uint64
+	extra     *entryExtra // nil if empty
 }
 
-// entryExtra holds the parts of a verified that most tokens and passwords lack.
+// entryExtra holds the parts of a verified that most tokens lack.
 type entryExtra struct {
+	user    string
 	fields  []Field
 	cookies []string
 	renew   int64
@@ -50,39 +52,36 @@ type entryExtra struct {
 
 func newEntry(v verified) entry {
 	id := v.identity
-	e := entry{names: id.ID, expires: v.expires.UnixMilli(), version: v.version}
-	if !strings.HasSuffix(id.ID, id.User) {
-		e.names += id.User
-	}
-	e.idEnd = uint32(len(id.ID))
-	e.userStart = uint32(len(e.names) - len(id.User))
+	expires := min(max(v.expires.Unix(), 0), math.MaxUint32)
+	e := entry{id: id.ID, expires: uint32(expires), version: v.version}
 
-	if len(id.Fields) > 0 || len(id.Cookies) > 0 || v.renew != 0 {
-		e.extra = &entryExtra{fields: id.Fields, cookies: id.Cookies, renew: v.renew}
+	prefix, hasUser := strings.CutSuffix(id.ID, id.User)
+	e.userStart = uint32(len(prefix))
+	if !hasUser || len(id.Fields) > 0 || len(id.Cookies) > 0 || v.renew != 0 {
+		e.extra = &entryExtra{user: id.User, fields: id.Fields, cookies: id.Cookies, renew: v.renew}
 	}
 	return e
 }
 
 func (e entry) result() verified {
 	v := verified{
-		identity: Identity{ID: e.names[:e.idEnd], User: e.names[e.userStart:]},
-		expires:  time.UnixMilli(e.expires),
+		identity: Identity{ID: e.id, User: e.id[e.userStart:]},
+		expires:  time.Unix(int64(e.expires), 0),
 		version:  e.version,
 	}
-	if e.extra != nil {
-		v.identity.Fields = e.extra.fields
-		v.identity.Cookies = e.extra.cookies
-		v.renew = e.extra.renew
+	if x := e.extra; x != nil {
+		v.identity = Identity{ID: e.id, User: x.user, Fields: x.fields, Cookies: x.cookies}
+		v.renew = x.renew
 	}
 	return v
 }
 
 // size estimates the memory of e in bytes.
 func (e entry) size() int64 {
-	const slot, extra, header = 112, 64, 48 // a slot includes its share of the map's free slots
-	n := slot + len(e.names)
+	const slot, extra, header = 112, 80, 48 // a slot includes its share of the map's free slots
+	n := slot + len(e.id)
 	if e.extra != nil {
-		n += extra
+		n += extra + len(e.extra.user)
 		for _, f := range e.extra.fields {
 			n += header + len(f.Value)
 		}
@@ -126,7 +125,7 @@ func (c *cache) put(h credentialsHash, v verified, now time.Time) {
 		if visits++; visits > 3 && c.size <= c.limit {
 			break
 		}
-		if c.size > c.limit || now.UnixMilli() > old.expires {
+		if c.size > c.limit || now.Unix() > int64(old.expires) {
 			c.size -= old.size()
 			delete(c.entries, other)
 		}

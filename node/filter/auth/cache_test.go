@@ -52,7 +52,7 @@ func TestCacheSizeFollowsBudgetAndActiveUsers(t *testing.T) {
 		set.SizeCaches(c.budget)
 		for i := range users {
 			at, h := now.Add(time.Duration(i)*time.Second), key.hash(fmt.Append(nil, i))
-			v := verified{identity: Identity{User: "ann", Fields: c.fields}, expires: at.Add(c.lifetime)}
+			v := verified{identity: Identity{User: "ann", ID: "idp ann", Fields: c.fields}, expires: at.Add(c.lifetime)}
 			set.tokens.put(h, v, at)
 			if i%10 == 0 { // as by concurrent requests
 				set.tokens.put(h, v, at)
@@ -77,7 +77,7 @@ func TestCacheReturnsWhatWasStored(t *testing.T) {
 		{identity: Identity{Cookies: []string{"a=b"}}},
 		{renew: 1234},
 	} {
-		want.expires = time.UnixMilli(1e13) // beyond the range of UnixNano
+		want.expires = time.Unix(4e9, 0)
 		c := newCache()
 		c.put(credentialsHash{1}, want, time.Now())
 		if got, _ := c.get(credentialsHash{1}); !reflect.DeepEqual(got, want) {
