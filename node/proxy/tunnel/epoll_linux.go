@@ -64,6 +64,7 @@ type half struct {
 	readable                 bool // fd may have data
 	readToEnd                bool // read until EAGAIN: EOF, an error or urgent data may follow a short read
 	queued                   bool // in the reactor's queue for another read
+	watchesWrites            bool // fd is registered for EPOLLOUT
 	hasError                 bool // the kernel reported an error; earlier data is still readable
 	closeForwarded           bool // the source's Close frame was forwarded
 	endedWithoutClose        bool // this direction finished, so the proxy will send no Close frame
@@ -117,6 +118,24 @@ func (e *epollTunnel) unlessSuspended(end func()) {
 // event returns the epoll identifier of d's source socket.
 func (e *epollTunnel) event(d direction) event {
 	return event{int32(e.slot)<<1 | int32(d), e.reactor.slots[e.slot].generation}
+}
+
+// registration returns the epoll settings of d's source socket.
+func (e *epollTunnel) registration(d direction) unix.EpollEvent {
+	name := e.event(d)
+	r := unix.EpollEvent{Events: watchedEvents, Fd: name.side, Pad: int32(name.generation)}
+	if e.halves[d].watchesWrites {
+		r.Events |= unix.EPOLLOUT
+	}
+	return r
+}
+
+// watchWrites makes epoll report when d's source socket is writable.
+func (e *epollTunnel) watchWrites(d direction) {
+	if h := &e.halves[d]; !h.watchesWrites {
+		h.watchesWrites = true
+		e.reactor.poll.Modify(int(h.fd), e.registration(d)) // cannot fail for a registered socket
+	}
 }
 
 func (e *epollTunnel) handleEvent(d direction, events uint32) {
@@ -242,6 +261,7 @@ func (e *epollTunnel) keepPending(d direction, b []byte) {
 		h.pending = &dup
 	}
 	h.pendingStart, h.pendingEnd = 0, uint32(copy(*h.pending, b))
+	e.watchWrites(d.opposite())
 }
 
 func (e *epollTunnel) putBuffer(held *[]byte) {

@@ -27,8 +27,9 @@ const (
 	// processing.
 	checkBatch = 4096
 
-	// watchedEvents are registered once, edge-triggered, for the life of the tunnel.
-	watchedEvents = unix.EPOLLIN | unix.EPOLLOUT | unix.EPOLLPRI | unix.EPOLLRDHUP | unix.EPOLLET
+	// watchedEvents are registered once, edge-triggered, for the life of the tunnel. EPOLLOUT is added
+	// only after a write has blocked, since it would wake the reactor for each new socket.
+	watchedEvents = unix.EPOLLIN | unix.EPOLLPRI | unix.EPOLLRDHUP | unix.EPOLLET
 	// readEvents indicate that a read will not block. endEvents indicate that EOF, an error or urgent data
 	// may follow the data; without them, a short read means that the socket is drained.
 	readEvents  = unix.EPOLLIN | endEvents
@@ -259,9 +260,7 @@ func (r *reactor) register(t *epollTunnel) error {
 	}
 	r.slots[t.slot].tunnel = t
 	for d := range t.halves {
-		name := t.event(direction(d))
-		e := unix.EpollEvent{Events: watchedEvents, Fd: name.side, Pad: int32(name.generation)}
-		if err := r.poll.Add(int(t.halves[d].fd), e); err != nil {
+		if err := r.poll.Add(int(t.halves[d].fd), t.registration(direction(d))); err != nil {
 			r.unregister(t, direction(d))
 			return err
 		}

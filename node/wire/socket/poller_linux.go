@@ -65,6 +65,9 @@ func (p *Poller) Close() error { return p.file.Close() }
 // Add registers a socket for the events in e; see epoll_ctl(2).
 func (p *Poller) Add(fd int, e unix.EpollEvent) error { return p.control(unix.EPOLL_CTL_ADD, fd, e) }
 
+// Modify replaces the events of a registered socket. Those that are pending are reported again.
+func (p *Poller) Modify(fd int, e unix.EpollEvent) error { return p.control(unix.EPOLL_CTL_MOD, fd, e) }
+
 // Remove unregisters a socket. Closing the socket does the same.
 func (p *Poller) Remove(fd int) error { return p.control(unix.EPOLL_CTL_DEL, fd, unix.EpollEvent{}) }
 
