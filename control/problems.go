@@ -4,9 +4,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/apply"
 	"github.com/pyserve/pyserve/control/problems"
 	"github.com/pyserve/pyserve/control/store"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -83,7 +88,16 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 			s.NodeSites[n.Name] = missing
 		}
 	}
-	s.Missed = c.missed()
+	s.Missed, s.Deploys, s.ConfigOf = c.missed(), c.latestDeploys(), c.configOf
+	if slices.ContainsFunc(s.Backends, (*operatorv1.BackendSummary).GetFailOpen) {
+		s.FailingOpen = c.failingOpen()
+	}
+	for _, e := range c.store.Entries(apply.DrainedPrefix) {
+		drained := &fleetv1.DrainedBackend{}
+		if proto.Unmarshal(e.Value, drained) == nil {
+			s.Drained = append(s.Drained, drained.GetAddress())
+		}
+	}
 	for name, report := range c.Sites.Reports() {
 		s.ControlSites[name] = report.GetMissing()
 	}
@@ -95,6 +109,46 @@ func (c *Control) Problems(ctx context.Context, traffic *operatorv1.GetTrafficRe
 		return result
 	}
 	return c.monitor.Update(s)
+}
+
+// failingOpen implements [problems.State.FailingOpen]. A node that fails open has one note about that.
+func (c *Control) failingOpen() map[string]bool {
+	nodes := map[string]bool{}
+	for _, v := range c.Backends.LocalVerdicts() {
+		if v.GetStatus().GetFailOpen() {
+			nodes[v.GetNode()] = true
+		}
+	}
+	for _, n := range c.fleet.Nodes() {
+		if len(n.Status.GetNotes()) != 1 || n.DuplicateNote != "" {
+			delete(nodes, n.Name)
+		}
+	}
+	return nodes
+}
+
+// configOf implements [problems.State.ConfigOf]. After an error, no revision is named as a cause.
+func (c *Control) configOf(revision uint64) (resources *model.Resources) {
+	if active := c.store.Active(); active != nil && active.Number == revision {
+		resources, _ = c.Revisions.Resources(active)
+	} else if stored, err := c.store.Get(revision); err == nil {
+		resources, _ = stored.Bundle.Decode()
+	} else if staged := c.Waves.StagedBundle(); staged != nil && c.Waves.Status().GetRevision() == revision {
+		resources, _ = staged.Decode()
+	}
+	return resources
+}
+
+// latestDeploys returns the latest deploy of each service, except those of deleted teams.
+func (c *Control) latestDeploys() []*problems.Deploy {
+	return slices.DeleteFunc(c.Deploys.Latest(), func(d *problems.Deploy) bool {
+		name, _, isTeam := strings.Cut(d.Service, "/")
+		if !isTeam {
+			return false
+		}
+		team, err := c.Teams.Get(name)
+		return err != nil || !team.ExistedAt(d.Started)
+	})
 }
 
 // disconnectDelay is how long it may take to notice that a node is cut off.

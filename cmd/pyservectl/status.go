@@ -18,7 +18,8 @@ func newStatusCommand(s *settings) *cobra.Command {
 		Short: "Show the state of each node and the cluster's problems",
 		Long: `Show the state of each node, as reported by the control node and gossip, and the cluster's problems:
 for example failing or unmatched requests, a route without a healthy backend, an expiring certificate
-or broken gossip. Notices, such as a rise in latency, may be intended.
+or broken gossip. Each cause is listed once, with its effects and the next command. Notices, such as
+a rise in latency or a running deploy, may be intended.
 
 The exit code is 0 if the cluster has converged, meaning that every node serves the active revision,
 and 1 otherwise. With --strict, any problem, but no notice, also results in exit code 1.

@@ -157,23 +157,26 @@ func (o *operator) ListProblems(
 		findings = ownFindings(t, findings, ownRollout)
 	}
 	limit := min(cmp.Or(request.GetLimit(), problems.MaxListed), problems.MaxListed)
-	return &operatorv1.ListProblemsResponse{Findings: problems.Limit(findings, int(limit))}, nil
+	return problems.List(findings, int(limit)), nil
 }
 
-// ownFindings returns copies of the findings that a team may see: those about its routes and certificates, and the
-// headlines of those about the cluster. Any other kind is hidden, since it may mention other owners' objects.
+// ownFindings returns copies of the findings that a team may see: those about its routes, certificates and
+// deploys, and the headlines of those about the cluster. Any other kind is hidden, since it may mention
+// other owners' objects.
 func ownFindings(t teams.Team, all []*problems.Finding, ownRollout uint64) (own []*problems.Finding) {
 	for _, f := range all {
 		f = proto.CloneOf(f)
 		f.Routes = keep(f.Routes, func(route string) bool { return teams.Owns(t.Name, route) })
 		switch kind := f.GetKind(); {
 		case len(f.Routes) > 0, kind == problems.Certificate && coversOwnHost(t, f.GetSubject()):
+		case kind == problems.Deploying && teams.Owns(t.Name, f.GetService()):
 		case kind == problems.NoLeader, kind == problems.NoNodes, kind == problems.Gossip, kind == problems.Control:
 		case kind == problems.Rollout && f.GetRevision() == ownRollout:
 		case kind == problems.Node, kind == problems.NodeOutdated, kind == problems.Rollout,
 			kind == problems.CheckFailed,
 			kind == problems.SiteFilesMissing, kind == problems.SiteNotReplicated:
-			f.Message, f.Detail = f.GetTitle(), ""
+			f.Message, f.Detail, f.Evidence = f.GetTitle(), "", ""
+			f.Advice, f.Command, f.Versions = "", "", nil
 		default:
 			continue
 		}

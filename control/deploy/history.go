@@ -9,7 +9,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/discovery/catalog"
+	"github.com/pyserve/pyserve/control/problems"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -41,6 +43,50 @@ func (s *Deploys) History(service string) (all []*operatorv1.DeploySummary) {
 		})
 	}
 	return all
+}
+
+// Latest returns the latest deploy of each service, which may be running, sorted by service.
+func (s *Deploys) Latest() (all []*problems.Deploy) {
+	for list := range s.Lists {
+		r := catalog.LatestDeploy(list)
+		if r == nil {
+			continue
+		}
+		d := &problems.Deploy{
+			Service: catalog.ServiceName(list.GetKey()), Phase: phaseOf(r), Percent: r.GetCanaryPercent(),
+			Old: list.GetPrevious(), New: r.GetMembers(), Started: r.GetStarted().AsTime(),
+			IsRollback: r.GetKind() == kindRollback, WithdrawnFor: r.GetReason(),
+		}
+		if !catalog.IsRunning(r) {
+			d.Ended = r.GetEnded().AsTime()
+		}
+		if catalog.IsRunning(r) || r.GetRolledBack() {
+			d.Old = nil
+			for _, e := range catalog.EndpointsOf(list.GetMembers()) {
+				if e.State == model.EndpointActive && !slices.Contains(d.New, e.Address) {
+					d.Old = append(d.Old, e.Address)
+				}
+			}
+		}
+		all = append(all, d)
+	}
+	slices.SortFunc(all, func(a, b *problems.Deploy) int { return strings.Compare(a.Service, b.Service) })
+	return all
+}
+
+func phaseOf(r *storev1.Deploy) string {
+	switch r.GetPhase() {
+	case storev1.Deploy_PHASE_CHECKING:
+		return problems.DeployChecking
+	case storev1.Deploy_PHASE_WATCHING:
+		if r.GetCanaryPercent() < 100 {
+			return problems.DeployCanary
+		}
+		return problems.DeployWatching
+	case storev1.Deploy_PHASE_PURGING, storev1.Deploy_PHASE_DRAINING:
+		return problems.DeployDraining
+	}
+	return ""
 }
 
 // Previous returns the members to which a rollback returns a service, ignoring deploys before since. If the last

@@ -27,7 +27,8 @@ func (u *update) checkCRLs() {
 			key, end.UTC().Format(time.RFC3339))
 		u.add(&Finding{
 			Kind: Certificate, Subject: key, Severity: Warning,
-			Title: "A certificate revocation list has expired", Detail: message, Message: message,
+			Title: "A certificate revocation list has expired", Evidence: message, Message: message,
+			State: stateCRL,
 		})
 	}
 }
@@ -57,8 +58,8 @@ func (u *update) checkLogins() {
 		}
 		u.add(&Finding{
 			Kind: LoginFailing, Subject: route, Routes: []string{route}, Severity: Critical,
-			Title:  "Logins to route " + route + " are failing",
-			Detail: fmt.Sprintf("%d of the last %d failed: %s", failed, len(logins), logins[last].GetFailure()),
+			Title:    "Logins to route " + route + " are failing",
+			Evidence: fmt.Sprintf("%d of the last %d failed: %s", failed, len(logins), logins[last].GetFailure()),
 		})
 	}
 }
@@ -70,8 +71,9 @@ func (u *update) checkLockouts(w *operatorv1.RolloutStatus) {
 			Kind: LockedOut, Subject: route, Routes: []string{route}, Severity: Critical,
 			Since: w.GetLockedOutSince(), Requests: u.Traffic.GetRoutes()[route].GetRequests(),
 			Title: "Route " + route + " rejects nearly all requests",
-			Detail: "an access rule or rate limit has changed; " +
-				"if that is intended, run pyservectl rollout promote, and otherwise pyservectl rollback",
+			Evidence: "an access rule or rate limit has changed; if that is intended, run " +
+				"pyservectl rollout promote" + teamFlag(w.GetTeam()),
+			Revision: w.GetRevision(),
 		}
 		if u.age(w.GetLockedOutSince()) > trendLifetime {
 			f.Severity, f.Notice = Warning, true

@@ -22,15 +22,39 @@ func (u *update) checkRoutes() {
 	for _, name := range slices.Sorted(maps.Keys(routes)) {
 		u.checkRoute(name, routes[name])
 	}
+	u.checkMaintenance()
+}
+
+// checkMaintenance reports the closed routes. Those of one host share the command that opens them.
+func (u *update) checkMaintenance() {
+	hostOf := func(r *fleetv1.Maintenance) string {
+		if hosts := u.routes[r.GetRoute()].GetHosts(); len(hosts) > 0 && !strings.HasPrefix(hosts[0], "*") {
+			return hosts[0]
+		}
+		return ""
+	}
+	closed := map[string]int{}
 	for _, r := range u.Maintenance {
-		u.addOutage(Maintenance, Warning, r.GetRoute(), "is in maintenance", " until "+formatTime(r.GetUntil()))
+		closed[hostOf(r)]++
+	}
+
+	for _, r := range u.Maintenance {
+		selector := r.GetRoute()
+		if host := hostOf(r); host != "" && closed[host] > 1 {
+			selector = host
+		}
+		until := "until " + formatTime(r.GetUntil())
+		f := u.outage(Maintenance, Warning, r.GetRoute(), "is in maintenance", " "+until)
+		f.Evidence, f.Advice = until, "to end it now, run"
+		f.Command = "pyservectl maintenance end " + quote(selector)
+		u.add(f)
 	}
 }
 
 // checkRoute reports a route without a usable backend, or else its first such part that cannot fail over.
 func (u *update) checkRoute(name string, rows []*operatorv1.BackendSummary) {
 	if outage := describeOutage(rows); outage != "" {
-		u.addOutage(RouteDown, Critical, name, "has no healthy backend", outage)
+		u.addRouteDown(name, "has no healthy backend", outage, rows)
 		return
 	}
 	isolated := map[uint32][]*operatorv1.BackendSummary{}
@@ -41,20 +65,44 @@ func (u *update) checkRoute(name string, rows []*operatorv1.BackendSummary) {
 	}
 	for _, part := range slices.Sorted(maps.Keys(isolated)) {
 		if outage := describeOutage(isolated[part]); outage != "" {
-			u.addOutage(RouteDown, Critical, name, fmt.Sprint("has no healthy backend in split part ", part), outage)
+			u.addRouteDown(name, fmt.Sprint("has no healthy backend in split part ", part), outage, isolated[part])
 			return
 		}
 	}
 }
 
-func (u *update) addOutage(kind, severity, route, what, rest string) {
+func (u *update) addRouteDown(route, what, outage string, pool []*operatorv1.BackendSummary) {
+	f := u.outage(RouteDown, Critical, route, what, outage)
+	f.Evidence, f.Command = strings.TrimLeft(outage, ": "), "pyservectl why "+quote(route)
+	if address := u.drainedEndpoint(pool); address != "" {
+		f.Advice, f.Command = "to end the drain, run", "pyservectl backend undrain "+quote(address)
+	}
+	u.add(f)
+}
+
+// outage records that a route serves no requests, and returns the finding. rest completes its message.
+func (u *update) outage(kind, severity, route, what, rest string) *Finding {
 	u.noteOutage(route)
-	message := "route " + route + " " + what + rest
-	u.add(&Finding{
+	return &Finding{
 		Kind: kind, Subject: route, Routes: []string{route}, Severity: severity,
 		Requests: u.Traffic.GetRoutes()[route].GetRequests(),
-		Title:    "Route " + route + " " + what, Detail: message, Message: message,
-	})
+		Title:    "Route " + route + " " + what, Message: "route " + route + " " + what + rest,
+	}
+}
+
+// drainedEndpoint returns the address of a drained backend or endpoint in a pool, or "".
+func (u *update) drainedEndpoint(pool []*operatorv1.BackendSummary) string {
+	for _, b := range pool {
+		for _, e := range b.GetEndpoints() {
+			if slices.Contains(u.Drained, e.GetAddress()) {
+				return e.GetAddress()
+			}
+		}
+		if slices.Contains(u.Drained, b.GetAddress()) {
+			return b.GetAddress()
+		}
+	}
+	return ""
 }
 
 // stateOf returns the state in an entry of [operatorv1.BackendSummary.Nodes], which has the form "state: reason".
@@ -97,7 +145,8 @@ func (u *update) checkDiscovery() {
 	add := func(subject, message string) {
 		u.add(&Finding{
 			Kind: DiscoveryStale, Subject: subject, Severity: Warning,
-			Title: "Discovery of " + subject + " is stale", Detail: message, Message: message,
+			Title: "Discovery of " + subject + " is stale", Evidence: message, Message: message,
+			Command: "pyservectl get backends",
 		})
 	}
 	for _, s := range u.Status.GetStaleSources() {
@@ -164,18 +213,20 @@ func (u *update) checkEndpoints() {
 		var f *Finding
 		switch c := countsOf(rates, u.Traffic.GetSeconds()); {
 		case state != "":
-			f = &Finding{Kind: Endpoint, Title: "Endpoint " + name + " is " + state, Detail: reason, State: state}
+			f = &Finding{Kind: Endpoint, Title: "Endpoint " + name + " is " + state, Evidence: reason, State: state}
 		case c.failing(noticeRatio) || c.errors > 0 && c.errors >= c.requests:
 			f = &Finding{
 				Kind: BackendErrors, Title: c.errorShare() + " of attempts to " + name + " are failing",
-				Detail: c.describe("attempts"), State: c.errorShare() + " errors",
+				Evidence: c.describe("attempts"), State: c.errorShare() + " errors",
 			}
 		default:
 			return
 		}
-		k := [2]string{f.GetTitle(), f.GetDetail()}
+		k := [2]string{f.GetTitle(), f.GetEvidence()}
 		if merged[k] == nil {
 			f.Subject, f.Backend, f.Severity, f.Notice = e.GetAddress(), b.GetAddress(), Warning, true
+			f.Message = messageOf(f.GetTitle(), f.GetEvidence())
+			f.Command = "pyservectl why " + quote(b.GetAddress())
 			merged[k], f.Requests, all = f, rates.GetErrors(), append(all, f)
 		}
 		merged[k].Routes = append(merged[k].Routes, b.GetRoute())

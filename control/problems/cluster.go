@@ -31,22 +31,22 @@ func (u *update) checkControls() {
 	case slices.ContainsFunc(u.Controls, hasRole):
 		u.add(&Finding{
 			Kind: NoLeader, Severity: Critical, Title: "The control nodes have no leader",
-			Detail: effect + "; see pyservectl get controls",
+			Evidence: effect, Command: "pyservectl get controls",
 		})
 	case !slices.ContainsFunc(u.Controls, (*operatorv1.ControlSummary).GetReachable):
-		u.add(&Finding{Kind: NoLeader, Severity: Critical, Title: "The node cannot reach a control node", Detail: effect})
+		u.add(&Finding{Kind: NoLeader, Severity: Critical, Title: "The node cannot reach a control node", Evidence: effect})
 	}
 	for _, c := range u.Controls {
 		switch {
 		case c.GetFault() != "":
 			u.add(&Finding{
 				Kind: Replication, Subject: c.GetName(), Severity: Warning,
-				Title: "Control node " + c.GetName() + " does not store changes", Detail: c.GetFault(),
+				Title: "Control node " + c.GetName() + " does not store changes", Evidence: c.GetFault(),
 			})
 		case hasRole(c) && !c.GetReachable():
 			u.add(&Finding{
 				Kind: Control, Subject: c.GetName(), Severity: Warning, Notice: true,
-				Title: "Control node " + c.GetName() + " is unreachable", Detail: c.GetAddress(),
+				Title: "Control node " + c.GetName() + " is unreachable", Evidence: c.GetAddress(),
 			})
 		}
 	}
@@ -72,9 +72,10 @@ func (u *update) checkQuorum() {
 	for _, c := range failed {
 		u.addAfter(quorumDelay, &Finding{
 			Kind: QuorumAtRisk, Subject: c.GetName(), Severity: Warning,
-			Title: "One more failed control node would end the quorum",
-			Detail: fmt.Sprintf("%d of %d voters work; repair %s, or stop it for good and run pyservectl control remove %s",
-				working, voters, c.GetName(), quote(c.GetName())),
+			Title:    "One more failed control node would end the quorum",
+			Evidence: fmt.Sprintf("%d of %d voters work", working, voters),
+			Advice:   "repair " + c.GetName() + ", or stop it for good and run",
+			Command:  "pyservectl control remove " + quote(c.GetName()),
 		})
 	}
 }
@@ -85,7 +86,8 @@ func (u *update) checkStandby() {
 	}
 	u.add(&Finding{
 		Kind: RestoredCopy, Severity: Warning, Title: "This restored cluster is not in charge",
-		Detail: u.Standby + "; to replace the original cluster, run pyservectl cluster take-over once its control nodes have stopped",
+		Evidence: u.Standby, Command: "pyservectl cluster take-over",
+		Advice: "to replace the original cluster, stop its control nodes and run",
 	})
 }
 
@@ -115,9 +117,17 @@ func (u *update) checkCertificates() {
 		}
 		u.add(&Finding{
 			Kind: Certificate, Subject: name, Severity: severity, Notice: row.GetCovered(),
-			Title: "The certificate for " + name + " " + title, Detail: message, Message: message,
+			Title: "The certificate for " + name + " " + title, Message: message,
+			Evidence: certificateEvidence(row), Command: "pyservectl get certificates",
 		})
 	}
+}
+
+func certificateEvidence(row *operatorv1.CertificateSummary) string {
+	if row.GetExpires() == nil {
+		return row.GetReason()
+	}
+	return join("valid until "+formatTime(row.GetExpires()), row.GetReason())
 }
 
 // hostsURLDelay allows for a restart of the list's server.
@@ -129,8 +139,24 @@ func (u *update) checkHostsURL() {
 	}
 	u.addAfter(hostsURLDelay, &Finding{
 		Kind: HostsURLFailing, Severity: Warning, Title: "New customer domains get no certificate",
-		Detail: "ssl.acme.hosts_url: " + u.HostsURLFailure,
+		Evidence: "ssl.acme.hosts_url: " + u.HostsURLFailure,
 	})
+}
+
+func nodeFinding(n *operatorv1.NodeStatus, severity, what string) *Finding {
+	f := &Finding{
+		Kind: Node, Subject: n.GetName(), Severity: severity, Notice: true,
+		Title: "Node " + n.GetName() + " " + what, Evidence: n.GetNote(),
+	}
+	f.Message = messageOf(f.GetTitle(), f.GetEvidence())
+	if n.NodeState() != operatorv1.NodeReady {
+		f.State = n.GetState()
+	}
+	if n.NodeState() == operatorv1.NodeDisconnected {
+		f.Advice = "start it or check its log; to remove it permanently, run"
+		f.Command = "pyservectl node revoke " + quote(n.GetName())
+	}
+	return f
 }
 
 func (u *update) checkNodes() {
@@ -140,10 +166,7 @@ func (u *update) checkNodes() {
 	serving := 0
 	for _, n := range u.Status.GetNodes() {
 		report := func(delay time.Duration, severity, what string) {
-			u.addAfter(delay, &Finding{
-				Kind: Node, Subject: n.GetName(), Severity: severity, Notice: true,
-				Title: "Node " + n.GetName() + " " + what, Detail: n.GetNote(),
-			})
+			u.addAfter(delay, nodeFinding(n, severity, what))
 		}
 		switch n.NodeState() {
 		case operatorv1.NodeReady:
@@ -153,7 +176,11 @@ func (u *update) checkNodes() {
 			case n.GetRevision() < u.Status.GetRevision() || u.rollingOut():
 				report(updateDelay, Warning, "is behind")
 			default:
-				report(0, Warning, "reports a problem")
+				f := nodeFinding(n, Warning, "reports a problem")
+				if u.FailingOpen[n.GetName()] {
+					f.State = stateFailOpen
+				}
+				u.add(f)
 			}
 		case operatorv1.NodeDisconnected:
 			report(0, Warning, "is disconnected")
@@ -169,7 +196,7 @@ func (u *update) checkNodes() {
 		}
 	}
 	notice := func(kind, severity, title, detail string) {
-		u.add(&Finding{Kind: kind, Severity: severity, Notice: true, Title: title, Detail: detail})
+		u.add(&Finding{Kind: kind, Severity: severity, Notice: true, Title: title, Evidence: detail})
 	}
 	switch {
 	case u.Status.GetRevision() == 0:
@@ -188,9 +215,9 @@ func (u *update) checkMissed() {
 	for _, name := range slices.Sorted(maps.Keys(u.Missed)) {
 		u.addAfter(missedDelay, &Finding{
 			Kind: NodeOutdated, Subject: name, Severity: Warning,
-			Title: "Node " + name + " has missed " + u.Missed[name],
-			Detail: "it may still serve what was replaced; reconnect it, or stop it and run " +
-				"pyservectl node revoke " + quote(name),
+			Title:    "Node " + name + " has missed " + u.Missed[name],
+			Evidence: "it may still serve what was replaced",
+			Advice:   "reconnect it, or stop it and run", Command: "pyservectl node revoke " + quote(name),
 		})
 	}
 }
@@ -199,13 +226,13 @@ func (u *update) checkConfigFiles() {
 	for _, name := range slices.Sorted(maps.Keys(u.ConfigFiles)) {
 		u.add(&Finding{
 			Kind: ConfigFile, Subject: name, Severity: Warning, Title: "The config file on " + name + " is not applied",
-			Detail: u.ConfigFiles[name],
+			Evidence: u.ConfigFiles[name],
 		})
 	}
 	for _, name := range slices.Sorted(maps.Keys(u.ConfigFileNotices)) {
 		u.add(&Finding{
 			Kind: ConfigFile, Subject: name, Severity: Info, Notice: true,
-			Title: "The config file on " + name + " is not what is serving", Detail: u.ConfigFileNotices[name],
+			Title: "The config file on " + name + " is not what is serving", Evidence: u.ConfigFileNotices[name],
 		})
 	}
 }
@@ -216,7 +243,7 @@ func (u *update) checkSites() {
 		if missing := u.NodeSites[name]; len(missing) > 0 {
 			u.add(&Finding{
 				Kind: SiteFilesMissing, Subject: name, Severity: Critical, Title: "Node " + name + " lacks site files",
-				Detail: join("requests for them get 500", describeMissing(missing)),
+				Evidence: join("requests for them get 500", describeMissing(missing)),
 			})
 		}
 	}
@@ -227,7 +254,7 @@ func (u *update) checkSites() {
 		}
 		f := &Finding{
 			Kind: SiteNotReplicated, Subject: name, Severity: Warning, Title: "Control node " + name + " lacks site files",
-			Detail: join("keep the other control nodes' data directories", describeMissing(missing)),
+			Evidence: join("keep the other control nodes' data directories", describeMissing(missing)),
 		}
 		if u.addAfter(time.Second, f); u.Now.Sub(u.next[key{f.Kind, name}].since) < replicationDelay {
 			f.Severity, f.Notice = Info, true
@@ -245,57 +272,11 @@ func describeMissing(missing []*sitev1.MissingSite) string {
 	return "it is fetching " + visible.Count(len(missing), "site")
 }
 
-func (u *update) checkRollout() {
-	r := u.Rollout
-	f := &Finding{Kind: Rollout, Subject: fmt.Sprint("revision ", r.GetRevision()), Severity: Warning, Notice: true}
-	f.Revision = r.GetRevision()
-	progress := join(fmt.Sprintf("wave %d of %d, on %d of %d nodes", r.GetWave(), r.GetWaves(), r.GetNew(),
-		r.GetNew()+r.GetOld()), r.GetReason())
-	switch state := r.RolloutState(); {
-	case state == operatorv1.RolloutRunning:
-		f.Severity, f.Title, f.Detail = Info, fmt.Sprintf("Revision %d is rolling out", f.Revision), progress
-	case state == operatorv1.RolloutPaused:
-		f.Title, f.Detail = fmt.Sprintf("The rollout of revision %d is paused", f.Revision), progress
-	case state == operatorv1.RolloutRolledBack && f.Revision > u.Status.GetRevision():
-		f.Title, f.Detail = fmt.Sprintf("Revision %d was rolled back", f.Revision), r.GetReason()
-	default:
-		return
-	}
-	u.add(f)
-}
-
-func (u *update) checkWatches() {
-	for _, w := range u.Watches {
-		u.checkLockouts(w)
-		number := w.GetRevision()
-		f := &Finding{Kind: Rollout, Subject: fmt.Sprint("revision ", number), Revision: number, Detail: w.GetReason()}
-		switch state := w.RolloutState(); {
-		case state == operatorv1.RolloutWatching:
-			f.Severity, f.Notice, f.Title = Info, true, fmt.Sprintf("Revision %d is being watched", number)
-		case w.GetUnprovenUntil() != nil:
-			f.Severity, f.Notice, f.Title = Info, true, fmt.Sprintf("Revision %d is unproven", number)
-			f.Detail = "it has had too little traffic; a changed route that fails is rolled back until " +
-				formatTime(w.GetUnprovenUntil())
-		case state == operatorv1.RolloutRolledBack && u.Status.GetRevision() <= number+1:
-			f.Severity, f.Notice, f.Title = Warning, true, fmt.Sprintf("Revision %d was rolled back", number)
-		case state == operatorv1.RolloutRegressed:
-			f.Severity, f.Title = Critical, fmt.Sprintf("Revision %d is worse than before, but was not rolled back", number)
-			f.Detail += "; apply a fixed config, or keep this one with pyservectl rollout promote"
-			if w.GetRoute() != "" {
-				f.Routes = []string{w.GetRoute()}
-			}
-		default:
-			continue
-		}
-		u.add(f)
-	}
-}
-
 func (u *update) checkNotes() {
 	for _, kind := range slices.Sorted(maps.Keys(u.Failed)) {
 		u.add(&Finding{
 			Kind: CheckFailed, Subject: kind, Severity: Warning, Title: "Cannot check for " + kind,
-			Detail: u.Failed[kind].Error(),
+			Evidence: u.Failed[kind].Error(),
 		})
 	}
 	for _, note := range u.Status.GetNotes() {

@@ -133,7 +133,7 @@ func (u *update) checkErrors() {
 			f := failingRequests(c, "requests to "+name, "pyservectl why "+quote(name))
 			f.Subject, f.Routes = name, []string{name}
 			if route.GetRespond().GetStatus() >= 500 {
-				f.Severity, f.Notice, f.Detail = Info, true, "the route is configured to respond with this status"
+				f.Severity, f.Notice, f.Evidence = Info, true, "the route is configured to respond with this status"
 			}
 			u.add(f)
 		}
@@ -147,7 +147,8 @@ func (u *update) checkErrors() {
 func failingRequests(c counts, what, command string) *Finding {
 	f := &Finding{
 		Kind: RouteFailing, Severity: Critical, Requests: c.errors / c.seconds,
-		Title: c.errorShare() + " of " + what + " are failing", Detail: c.describe("requests") + "; see " + command,
+		Title: c.errorShare() + " of " + what + " are failing", Evidence: c.describe("requests"),
+		Command: command,
 	}
 	if !c.failing(problemRatio) {
 		f.Severity, f.Notice = Warning, true

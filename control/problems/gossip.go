@@ -105,13 +105,12 @@ func (u *update) checkGossip() {
 // its gossip is only worth a notice.
 func (u *update) gossipFinding(m *member, nodes int) *Finding {
 	const advice = "open the gossip port for TCP and UDP, and check --gossip and --advertise-gossip"
-	f := &Finding{Kind: Gossip, Subject: m.name, Severity: Warning}
+	f := &Finding{Kind: Gossip, Subject: m.name, Severity: Warning, Advice: advice}
 	if m.node == nil {
 		f.Title = "Gossip does not reach control node " + m.name + " on " + m.host
-		f.Detail = advice
 	} else {
 		f.Title = "Gossip does not reach node " + m.name
-		f.Detail = "cluster-wide limits and health checks are not shared; " + advice
+		f.Evidence = "cluster-wide limits and health checks are not shared"
 		if m.address != "" {
 			f.Title += " at " + m.address
 		}
@@ -120,7 +119,7 @@ func (u *update) gossipFinding(m *member, nodes int) *Finding {
 		}
 	}
 	if nodes == 1 && m.node != nil {
-		f.Severity, f.Notice, f.Detail = Info, true, "this matters once there are more nodes; "+advice
+		f.Severity, f.Notice, f.Evidence = Info, true, "this matters once there are more nodes"
 	}
 
 	var reporters []string
@@ -131,7 +130,7 @@ func (u *update) gossipFinding(m *member, nodes int) *Finding {
 	}
 	if reporters != nil {
 		slices.Sort(reporters)
-		f.Detail = join("reported by "+formatNames(reporters), f.Detail)
+		f.Evidence = join("reported by "+formatNames(reporters), f.Evidence)
 	}
 	return f
 }

@@ -1,5 +1,6 @@
 // Package problems decides what is wrong with a running cluster. A [Monitor] turns successive values of [State] into
-// one ranked list, which pyservectl, the dashboard and the metrics only present.
+// one ranked list of findings, and [Incidents] merges those with the same cause. pyservectl, the dashboard and
+// the metrics only present the results.
 //
 // The package performs no I/O and reads no clock. The leader supplies the state; pyservectl supplies what it can
 // when it is connected to a node or to a control node before 0.4.0.
@@ -72,6 +73,14 @@ const (
 	NoNodes       = "no_nodes"
 	NoConfig      = "no_config"
 	Note          = "note"
+	Deploying     = "deploy"
+)
+
+// Values of Finding.State that tell apart the findings of one kind.
+const (
+	stateRedirected = "redirected"
+	stateFailOpen   = "failing open"
+	stateCRL        = "CRL expired"
 )
 
 // problemKinds lists the severities of each kind of problem.
@@ -88,7 +97,7 @@ var listings = map[string]string{
 	Certificate: "get certificates", RouteDown: "get backends", Maintenance: "maintenance", DiscoveryStale: "get backends",
 	Endpoint: "get backends", BackendErrors: "top", RouteFailing: "top", Latency: "top", Gossip: "get nodes", Node: "get nodes",
 	SiteFilesMissing: "get nodes", SiteNotReplicated: "get controls", QuorumAtRisk: "get controls",
-	Replication: "get controls", NodeOutdated: "get nodes",
+	Replication: "get controls", NodeOutdated: "get nodes", Deploying: "get services",
 }
 
 // State is what is known about a cluster at one time. Only Now is required: a rule is skipped if its input is
@@ -106,6 +115,8 @@ type State struct {
 	Watches      []*operatorv1.RolloutStatus
 	Revisions    []*operatorv1.RevisionSummary // newest first
 	Config       *model.Resources              // of the active revision
+	Deploys      []*Deploy
+	Drained      []string // the addresses of drained backends and endpoints
 	// NodeSites and ControlSites hold the needed sites that lack files, by connected node and by control node.
 	NodeSites, ControlSites map[string][]*sitev1.MissingSite
 	// ConfigFiles holds the reason why pyserve run has not applied its file, by connected node.
@@ -116,6 +127,8 @@ type State struct {
 	// gossip address of each control node.
 	Unreachable   map[string][]string
 	ControlGossip map[string]string
+	// FailingOpen holds the nodes whose only note is that they use unhealthy backends.
+	FailingOpen map[string]bool
 	// Missed holds the rollback or deploy that a node has missed, by node.
 	Missed map[string]string
 	// Logins holds the latest logins on the connected nodes.
@@ -129,6 +142,8 @@ type State struct {
 
 	// Ask sends a query to a node. It returns nil on errors, since the failure of a node is a separate finding.
 	Ask func(node string, query *fleetv1.NodeCommand) *fleetv1.NodeResult
+	// ConfigOf returns the resources of a revision, which may still be rolling out, or nil if they are not stored.
+	ConfigOf func(revision uint64) *model.Resources
 }
 
 // Monitor finds problems, and remembers when each began and what traffic looked like before. The zero value is
@@ -149,17 +164,22 @@ type memory struct {
 	// rollout is the last revision seen during its waves, and rolloutSeen the last time.
 	rollout     uint64
 	rolloutSeen time.Time
+	// changes caches what recent revisions changed.
+	changes map[uint64]*configChange
 }
 
 // key identifies a condition across updates.
 type key struct{ kind, subject string }
 
+func keyOf(f *Finding) key { return key{f.GetKind(), f.GetSubject()} }
+
 // condition is the part of a finding that outlives an update.
 type condition struct {
 	since   time.Time
-	seen    time.Time                   // for gossip: the last time at which it held
-	cause   *operatorv1.RevisionSummary // see [update.cause]
-	before  []snapshot                  // the history when it began
+	seen    time.Time // for gossip: the last time at which it held
+	cause   *cause    // nil if unknown
+	notice  bool
+	before  []snapshot // the history when it began
 	backend string
 }
 
@@ -170,6 +190,10 @@ type update struct {
 	routes   map[string]*resourcev1.Route // nil if unknown
 	next     map[key]*condition
 	findings []*Finding
+
+	unexplained   []*Finding            // the findings whose conditions are new, or have become problems
+	downEndpoints map[string][]*Finding // by route
+	backendRoutes map[string][]string   // see routesOf
 
 	sample  []*fleetv1.FailedRequest // see sampleUnmatched
 	sampled bool
@@ -205,7 +229,9 @@ func (m *Monitor) Update(s *State) []*Finding {
 	u.checkConfigFiles()
 	u.checkRollout()
 	u.checkWatches()
+	u.checkDeploys()
 	u.checkNotes()
+	u.findCauses()
 	u.recordTraffic()
 	u.open, u.updated = u.next, s.Now
 	slices.SortStableFunc(u.findings, func(a, b *Finding) int {
@@ -240,35 +266,47 @@ func (m *Monitor) Reset() {
 	m.latest.Store(nil)
 }
 
-// add reports a finding. If it has no message, its title and detail are joined.
+// add reports a finding. Its detail is derived from the other fields, and so is its message unless that is set.
 func (u *update) add(f *Finding) { u.addAfter(0, f) }
 
 // addAfter reports a finding once its condition has held for the delay.
 func (u *update) addAfter(delay time.Duration, f *Finding) {
-	k := key{f.GetKind(), f.GetSubject()}
+	k := keyOf(f)
 	c := cmp.Or(u.next[k], u.open[k])
+	if c == nil || c.notice && !f.GetNotice() && c.cause == nil {
+		u.unexplained = append(u.unexplained, f)
+	}
 	if c == nil {
-		c = &condition{since: u.Now, cause: u.cause(f), before: u.history, backend: f.GetBackend()}
+		c = &condition{since: u.Now, before: u.history, backend: f.GetBackend()}
 		if f.GetSince() != nil {
 			c.since = f.GetSince().AsTime()
 		}
 	}
-	if u.next[k] = c; u.Now.Sub(c.since) < delay {
+	u.next[k], c.notice = c, f.GetNotice()
+	if u.Now.Sub(c.since) < delay {
 		return
 	}
+
 	f.Since = timestamppb.New(c.since)
-	if f.GetMessage() == "" {
-		f.Message = strings.TrimSuffix(strings.ToLower(f.Title[:1])+f.Title[1:]+": "+f.GetDetail(), ": ")
+	f.Detail = join(f.GetEvidence(), f.GetAdvice())
+	if f.GetCommand() != "" {
+		f.Detail = join(f.GetEvidence(), cmp.Or(f.GetAdvice(), "see")+" "+f.GetCommand())
 	}
-	u.nameCause(f, c.cause)
+	if f.GetMessage() == "" {
+		f.Message = messageOf(f.GetTitle(), f.GetDetail())
+	}
 	u.findings = append(u.findings, f)
+}
+
+func messageOf(title, detail string) string {
+	return strings.TrimSuffix(strings.ToLower(title[:1])+title[1:]+": "+detail, ": ")
 }
 
 // MaxListed is the largest limit that a control node accepts.
 const MaxListed = 1000
 
-// Limit returns at most n findings of each kind. An extra entry counts the rest.
-func Limit(findings []*Finding, n int) (out []*Finding) {
+// truncate returns at most n findings of each kind. An extra entry counts the rest.
+func truncate(findings []*Finding, n int) (out []*Finding) {
 	type group struct {
 		kind   string
 		notice bool
@@ -290,7 +328,7 @@ func Limit(findings []*Finding, n int) (out []*Finding) {
 		f.Title = "More findings of the kind " + f.GetKind()
 		f.Message = fmt.Sprintf("and %d more: see pyservectl %s",
 			f.GetOmitted(), cmp.Or(listings[f.GetKind()], "get routes"))
-		f.Detail = f.GetMessage()
+		f.Detail, f.Evidence = f.GetMessage(), f.GetMessage()
 	}
 	return out
 }
@@ -330,12 +368,15 @@ func quote(name string) string {
 	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
-func formatNames(names []string) string {
+func formatNames(names []string) string { return joinFew(names, ",") }
+
+// joinFew joins the first names, and counts the rest.
+func joinFew(names []string, separator string) string {
 	const few = 3
 	if len(names) <= few {
-		return strings.Join(names, ",")
+		return strings.Join(names, separator)
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:few], ","), len(names)-few)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:few], separator), len(names)-few)
 }
 
 func formatShare(part, whole float32) string { return fmt.Sprintf("%.0f%%", 100*part/max(part, whole)) }

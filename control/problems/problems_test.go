@@ -32,6 +32,7 @@ type simulation struct {
 	inFlight uint32
 	findings []*Finding
 
+	configs       map[uint64]*model.Resources
 	unmatchedHost string // of the requests without a route
 }
 
@@ -42,6 +43,8 @@ func newSimulation(t *testing.T) *simulation {
 	s.Status = &operatorv1.GetStatusResponse{Nodes: []*operatorv1.NodeStatus{
 		{Name: "n1", State: "ready", Gossip: "alive"}, {Name: "n2", State: "ready", Gossip: "alive"},
 	}}
+	s.configs = map[uint64]*model.Resources{}
+	s.ConfigOf = func(revision uint64) *model.Resources { return s.configs[revision] }
 	s.unmatchedHost = "192.0.2.1:80"
 	s.Ask = func(string, *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		refused := []*fleetv1.FailedRequest{{Route: "none", Host: s.unmatchedHost, Path: "/x"}}
@@ -61,8 +64,10 @@ func (s *simulation) apply(team string, hosts map[string]string) {
 	}
 	s.Status = proto.CloneOf(s.Status)
 	s.Status.Revision++
+	s.configs[s.Status.Revision] = s.Config
 	s.Revisions = slices.Insert(s.Revisions, 0, &operatorv1.RevisionSummary{
 		Revision: s.Status.Revision, Team: team, Created: timestamppb.New(s.Now), Digest: fmt.Sprint(hosts),
+		Parent: s.Status.Revision - 1,
 	})
 }
 
@@ -264,6 +269,7 @@ func TestCause(t *testing.T) {
 	s := newSimulation(t)
 	routes := map[string]string{"shop": "shop.example", "blog": "blog.example", "a/web": "a.example"}
 	s.apply("a", routes)
+	s.Config.Routes["shop"].StripPath = true
 	s.load["shop"] = load{errors: 20}
 	s.run(10)
 	s.wantUndo(0, "") // a team cannot break another owner's route
@@ -271,11 +277,13 @@ func TestCause(t *testing.T) {
 	s.run(200)
 	s.apply("", routes)
 	s.apply("a", routes)
+	s.Config.Routes["a/web"].StripPath = true
 	s.load["a/web"] = load{errors: 20}
 	s.run(10)
 	s.wantUndo(4, "pyservectl rollback 2 --team a")
 
 	s = newSimulation(t)
+	s.configs[2] = &model.Resources{Routes: map[string]*resourcev1.Route{"shop": {StripPath: true}}}
 	s.Rollout, s.load["shop"] = &operatorv1.RolloutStatus{Revision: 2, State: "running", Wave: 1}, load{errors: 20}
 	s.run(10)
 	s.want("route_failing shop", "notice rollout revision 2")
@@ -380,6 +388,9 @@ func TestSharedFindingsNameNoTeam(t *testing.T) {
 	s := newSimulation(t)
 	s.apply("a", unchanged)
 	s.apply("a", unchanged)
+	s.Config.ACME = &resourcev1.Acme{}
+	s.Config.Pools = map[string]*resourcev1.Pool{"x": poolOf("x")}
+	s.Config.Routes["a/web"], s.Config.Routes["b/web"] = &resourcev1.Route{Pool: "x"}, &resourcev1.Route{Pool: "x"}
 	s.Certificates = []*operatorv1.CertificateSummary{{Names: []string{"b.example"}, State: "expired"}}
 	for _, route := range []string{"a/web", "b/web"} {
 		s.Backends = append(s.Backends, &operatorv1.BackendSummary{Route: route, Address: "x:1", State: "unhealthy", Weight: 1},
@@ -435,6 +446,7 @@ func TestConfigFile(t *testing.T) {
 func TestAnAutomaticRollbackIsNotACause(t *testing.T) {
 	s := newSimulation(t)
 	s.apply("", map[string]string{"shop": "shop.example", "blog": "blog.example www.blog.example"})
+	s.Config.Routes["shop"].StripPath = true
 	s.apply("", unchanged)
 	s.Watches = []*operatorv1.RolloutStatus{{Revision: 2, Watch: true, State: string(operatorv1.RolloutRolledBack)}}
 	s.load["shop"] = load{errors: 20} // the rates lag behind the rollback

@@ -120,8 +120,8 @@ func (u *update) checkClientErrors(route string) {
 	}
 	u.addAfter(snapshotInterval, &Finding{
 		Kind: ClientErrors, Subject: route, Routes: []string{route}, Severity: Warning, Notice: true, Requests: rise,
-		Title:  formatShare(refused(now), requests(now)) + " of requests to " + route + " get a 4xx status",
-		Detail: "such requests used to succeed; see pyservectl why " + quote(route),
+		Title:    formatShare(refused(now), requests(now)) + " of requests to " + route + " get a 4xx status",
+		Evidence: "such requests used to succeed", Command: "pyservectl why " + quote(route),
 	})
 }
 
@@ -137,8 +137,9 @@ func (u *update) checkRedirects(route string) {
 
 	f := &Finding{
 		Kind: RouteFailing, Subject: route, Routes: []string{route}, Severity: Critical, Requests: usual,
-		Title:  formatShare(redirects(now), requests(now)) + " of requests to " + route + " are redirected",
-		Detail: "such requests used to succeed, so this may be a redirect loop",
+		Title:    formatShare(redirects(now), requests(now)) + " of requests to " + route + " are redirected",
+		Evidence: "such requests used to succeed, so this may be a redirect loop",
+		State:    stateRedirected,
 	}
 	if redirects(now) < 2*(usual+before) {
 		f.Severity, f.Notice = Warning, true
@@ -188,8 +189,8 @@ func (u *update) checkDrop(route string) bool {
 		if now := u.current().matched(route); before > 0 && now <= before/20 {
 			f := &Finding{
 				Kind: TrafficDrop, Subject: route, Severity: Warning, Notice: true, Requests: before - now,
-				Title:  "Traffic has stopped",
-				Detail: fmt.Sprintf("it fell from %.1f to %.1f requests per second", before, now),
+				Title:    "Traffic has stopped",
+				Evidence: fmt.Sprintf("it fell from %.1f to %.1f requests per second", before, now),
 			}
 			if route != "" {
 				f.Title, f.Routes = "Traffic to "+route+" has stopped", []string{route}
@@ -216,13 +217,13 @@ func (u *update) checkLatency(route string) {
 		return
 	case p95 > 0 && slow > max(latencyFactor*p95, p95+latencyRise, 2*p99):
 		f.Requests, f.Title = requests(r), "Requests to "+route+" have become slow"
-		f.Detail = fmt.Sprintf("p95 rose from %s to %s", formatMilliseconds(p95), formatMilliseconds(slow))
+		f.Evidence = fmt.Sprintf("p95 rose from %s to %s", formatMilliseconds(p95), formatMilliseconds(slow))
 	case requests(r) == 0 && b.steady(route) > 0 && now.inFlight > inFlight+1:
 		f.Requests, f.Title = b.steady(route), "Requests to "+route+" are not completing"
-		f.Detail = fmt.Sprintf("none has ended for %.0f s, and %d requests are in flight", now.seconds, now.inFlight)
+		f.Evidence = fmt.Sprintf("none has ended for %.0f s, and %d requests are in flight", now.seconds, now.inFlight)
 	default:
 		return
 	}
-	f.Detail += "; see pyservectl why " + quote(route)
+	f.Command = "pyservectl why " + quote(route)
 	u.addAfter(trendDelay, f)
 }

@@ -125,8 +125,8 @@ func (u *update) wouldMatchSample(config *model.Resources, name string) bool {
 func (u *update) unmatched(rate float32, routes []string, why string) *Finding {
 	return &Finding{
 		Kind: UnmatchedRequests, Severity: Critical, Routes: routes, Requests: rate,
-		Title:  formatShare(rate, u.Traffic.GetTotal().GetRequests()) + " of requests match no route",
-		Detail: why + "; see pyservectl get failures --route " + model.NoRoute,
+		Title:    formatShare(rate, u.Traffic.GetTotal().GetRequests()) + " of requests match no route",
+		Evidence: why, Command: "pyservectl get failures --route " + model.NoRoute,
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 type cluster struct {
 	status   report.Status
 	source   *operatorv1.GetStatusResponse // of status
-	findings []*operatorv1.Finding
+	problems *operatorv1.ListProblemsResponse
 	notes    []string // about unsupported checks
 	traffic  *operatorv1.GetTrafficResponse
 	backends []*operatorv1.BackendSummary

@@ -71,8 +71,8 @@ func loadStatus(ctx context.Context, s *session) (any, func(*cluster), error) {
 func loadProblems(ctx context.Context, s *session) (any, func(*cluster), error) {
 	var known *operatorv1.GetStatusResponse
 	s.view(func(c *cluster) { known = c.source })
-	findings, notes := s.checker.List(ctx, s.Conn, known, problems.MaxListed)
-	return nil, func(c *cluster) { c.findings, c.notes = findings, notes }, nil
+	list, notes := s.checker.List(ctx, s.Conn, known, problems.MaxListed)
+	return nil, func(c *cluster) { c.problems, c.notes = list, notes }, nil
 }
 
 func loadTraffic(ctx context.Context, s *session) (any, func(*cluster), error) {

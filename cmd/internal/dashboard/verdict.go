@@ -34,6 +34,9 @@ type verdict struct {
 	Headline string    `json:"headline"`
 	Problems []problem `json:"problems"` // worst first
 	More     int       `json:"more"`     // number of problems not listed
+	// Incidents groups the problems by cause, worst first.
+	Incidents     []incident `json:"incidents"`
+	MoreIncidents int        `json:"more_incidents"`
 	// Routes, Backends and Endpoints hold only the entries with problems, keyed by name or address.
 	Routes    map[string]health `json:"routes"`
 	Backends  map[string]health `json:"backends"`
@@ -46,6 +49,12 @@ type problem struct {
 	Title  string `json:"title"`
 	Detail string `json:"detail"`
 	Link   string `json:"link"` // the page that shows the cause
+}
+
+type incident struct {
+	report.Incident
+	Level level  `json:"level"`
+	Link  string `json:"link"`
 }
 
 type health struct {
@@ -69,6 +78,7 @@ var presentation = map[string]struct{ page, parameter, label string }{
 	problems.ConfigFile:        {"revisions", "", ""},
 	problems.NoConfig:          {"revisions", "", ""},
 	problems.Rollout:           {"revisions", "", ""},
+	problems.Deploying:         {"revisions", "", ""},
 	problems.Certificate:       {"certificates", "q", ""},
 	problems.HostsURLFailing:   {"certificates", "", ""},
 	problems.DiscoveryStale:    {"backends", "q", ""},
@@ -86,52 +96,94 @@ var presentation = map[string]struct{ page, parameter, label string }{
 // verdictOf presents the control node's findings, and adds the dashboard's own failures to load data.
 func verdictOf(c *cluster) *verdict {
 	v := &verdict{
-		Level: levelOK, Headline: "No problems detected", Problems: []problem{},
+		Level: levelOK, Headline: "No problems detected", Problems: []problem{}, Incidents: []incident{},
 		Routes: map[string]health{}, Backends: map[string]health{}, Endpoints: map[string]health{},
 	}
-	for _, f := range c.findings {
+	for _, f := range c.problems.GetFindings() {
 		v.addFinding(f, c)
 	}
+	for _, f := range c.problems.GetIncidents() {
+		v.addIncident(f, c)
+	}
 	v.markBackendsDown(c.backends)
+
 	for _, note := range c.notes {
-		v.Problems = append(v.Problems, problem{levelInfo, problems.Note, note, "", "events"})
+		v.addOwn(problem{levelInfo, problems.Note, note, "", "events"})
 	}
 	for _, feed := range slices.Sorted(maps.Keys(c.results)) {
 		if err := c.results[feed]; err != nil {
-			v.Problems = append(v.Problems, problem{levelWarn, problems.CheckFailed, "Cannot load " + feed, err.Error(), "events"})
+			v.addOwn(problem{levelWarn, problems.CheckFailed, "Cannot load " + feed, err.Error(), "events"})
 		}
 	}
 	if len(v.Problems) == 0 && c.traffic.GetTotal() == nil {
-		v.Problems = []problem{
-			{levelInfo, "no_traffic_data", "Waiting for traffic data", "Failing requests cannot be detected yet.", "nodes"},
-		}
+		v.addOwn(problem{
+			levelInfo, "no_traffic_data", "Waiting for traffic data", "Failing requests cannot be detected yet.", "nodes",
+		})
 	}
+
 	slices.SortStableFunc(v.Problems, func(a, b problem) int { return a.Level.rank() - b.Level.rank() })
+	slices.SortStableFunc(v.Incidents, func(a, b incident) int { return a.Level.rank() - b.Level.rank() })
 	if len(v.Problems) > 0 {
 		v.Level, v.Headline = v.Problems[0].Level, v.Problems[0].Title
 	}
-	if v.More = max(len(v.Problems)-maxProblems, 0); v.More > 0 {
-		v.Problems = v.Problems[:maxProblems]
-	}
+	v.Problems, v.More = truncate(v.Problems)
+	v.Incidents, v.MoreIncidents = truncate(v.Incidents)
 	return v
 }
 
-func (v *verdict) addFinding(f *problems.Finding, c *cluster) {
-	how := presentation[f.GetKind()]
-	p := problem{cmp.Or(levels[f.GetSeverity()], levelWarn), f.GetKind(), f.GetTitle(), f.GetDetail(), cmp.Or(how.page, "events")}
-	if subject := cmp.Or(f.GetBackend(), f.GetSubject()); how.parameter != "" && subject != "" {
-		p.Link += "?" + url.Values{how.parameter: {subject}}.Encode()
-	} else if how.parameter != "" {
-		p.Link = strings.TrimSuffix(p.Link, "s") + "s" // the list
+func truncate[T any](all []T) (listed []T, more int) {
+	listed = all[:min(len(all), maxProblems)]
+	return listed, len(all) - len(listed)
+}
+
+// addOwn adds a problem of the dashboard itself.
+func (v *verdict) addOwn(p problem) {
+	row := report.IncidentOf(&problems.Finding{Kind: p.Kind, Title: p.Title, Evidence: p.Detail})
+	v.Problems = append(v.Problems, p)
+	v.Incidents = append(v.Incidents, incident{row, p.Level, p.Link})
+}
+
+func (v *verdict) addIncident(f *problems.Finding, c *cluster) {
+	row := incident{report.IncidentOf(f), levelOf(f), linkOf(f)}
+	if reason := failureReason(f, c); reason != "" {
+		row.Evidence += ". " + reason
 	}
-	if f.GetKind() == problems.RouteFailing {
-		if at := slices.IndexFunc(c.failed, func(r report.FailedRequest) bool { return r.Route == f.GetSubject() }); at >= 0 {
-			p.Detail += ". " + c.failed[at].Reason
-		}
+	v.Incidents = append(v.Incidents, row)
+}
+
+func levelOf(f *problems.Finding) level { return cmp.Or(levels[f.GetSeverity()], levelWarn) }
+
+// linkOf returns the page that shows the cause of a finding.
+func linkOf(f *problems.Finding) string {
+	how := presentation[f.GetKind()]
+	page, subject := cmp.Or(how.page, "events"), cmp.Or(f.GetBackend(), f.GetSubject())
+	switch {
+	case how.parameter == "":
+		return page
+	case subject == "":
+		return strings.TrimSuffix(page, "s") + "s" // the list
+	}
+	return page + "?" + url.Values{how.parameter: {subject}}.Encode()
+}
+
+// failureReason returns why the latest request to a failing route failed, or "".
+func failureReason(f *problems.Finding, c *cluster) string {
+	at := slices.IndexFunc(c.failed, func(r report.FailedRequest) bool { return r.Route == f.GetSubject() })
+	if f.GetKind() != problems.RouteFailing || at < 0 {
+		return ""
+	}
+	return c.failed[at].Reason
+}
+
+func (v *verdict) addFinding(f *problems.Finding, c *cluster) {
+	p := problem{levelOf(f), f.GetKind(), f.GetTitle(), f.GetDetail(), linkOf(f)}
+	if reason := failureReason(f, c); reason != "" {
+		p.Detail += ". " + reason
 	}
 	v.Problems = append(v.Problems, p)
+
 	for _, route := range f.GetRoutes() {
-		mark(v.Routes, route, health{p.Level, how.label})
+		mark(v.Routes, route, health{p.Level, presentation[f.GetKind()].label})
 	}
 	if f.GetBackend() == "" {
 		return

@@ -2,12 +2,15 @@ package dashboard
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/control/problems"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -116,15 +119,38 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
+func TestVerdictHasOneIncidentPerCause(t *testing.T) {
+	list := problems.List([]*operatorv1.Finding{
+		{Kind: "route_down", Severity: "critical", Subject: "shop", Routes: []string{"shop"}, Title: "down"},
+		{Kind: "endpoint", Severity: "warning", Subject: "a:1", Routes: []string{"shop"}, Title: "dead"},
+		{Kind: "deploy", Severity: "info", Subject: "blog", State: "canary", Title: "deploying"},
+	}, 20)
+	v := verdictOf(&cluster{problems: list, results: map[string]error{"events": errors.New("failed")}})
+
+	var got []string
+	for _, i := range v.Incidents {
+		got = append(got, fmt.Sprint(i.Level, " ", i.Title, " ", i.Effects, " ", i.Link, " ", i.Phase))
+	}
+	want := []string{
+		"bad dead [down] route?name=shop ", "warn Cannot load events [] events ", "info deploying [] revisions canary",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got  %q\nwant %q", got, want)
+	}
+	if len(v.Problems) != 4 {
+		t.Errorf("problems = %v, want all four", v.Problems)
+	}
+}
+
 func TestVerdictPresentsFindings(t *testing.T) {
-	v := verdictOf(&cluster{findings: []*operatorv1.Finding{
+	v := verdictOf(&cluster{problems: &operatorv1.ListProblemsResponse{Findings: []*operatorv1.Finding{
 		{Kind: "unmatched_requests", Severity: "critical", Title: "87% of requests match no route", Routes: []string{"shop"}},
 		{
 			Kind: "backend_errors", Severity: "warning", Notice: true, Subject: "192.0.2.1:1", Backend: "a:1",
 			State: "100% errors", Routes: []string{"api"},
 		},
 		{Kind: "from_a_later_version", Severity: "new", Title: "Unknown"},
-	}})
+	}}})
 	got := fmt.Sprint(v.Level, " ", v.Headline, v.Routes, v.Backends, v.Endpoints, v.Problems[2])
 	want := "bad 87% of requests match no routemap[api:{warn degraded} shop:{bad unmatched}] map[a:1:{warn degraded}] " +
 		"map[192.0.2.1:1:{warn 100% errors}] {warn from_a_later_version Unknown  events}"

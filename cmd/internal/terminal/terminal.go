@@ -61,6 +61,20 @@ func Width(w io.Writer) int {
 	return 0
 }
 
+// Rows returns the number of rows on the screen of w, or 0 if w does not wrap.
+func Rows(w io.Writer) int {
+	found := find(w)
+	if found == nil {
+		return 0
+	}
+	if file, ok := found.to.(*os.File); ok {
+		if _, rows, err := term.GetSize(int(file.Fd())); err == nil && rows > 0 {
+			return rows
+		}
+	}
+	return 24
+}
+
 // Verbatim returns w without wrapping, for data such as a config file.
 func Verbatim(w io.Writer) io.Writer {
 	if found := find(w); found != nil {

@@ -9,12 +9,13 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
-	"github.com/pyserve/pyserve/control/problems"
+	"github.com/pyserve/pyserve/cmd/internal/terminal"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -34,6 +35,8 @@ type Status struct {
 	Problems []statusProblem `json:"problems"`
 	// Notices are findings that may be intended. They do not affect the exit code.
 	Notices []statusProblem `json:"notices"`
+	// Incidents groups the problems and notices by cause.
+	Incidents []Incident `json:"incidents"`
 
 	source *operatorv1.GetStatusResponse
 }
@@ -69,7 +72,8 @@ func StatusOf(m *operatorv1.GetStatusResponse) Status {
 	out := Status{
 		Revision: m.GetRevision(), Digest: m.GetDigest(), Converged: m.GetConverged(), Nodes: []nodeStatus{},
 		Notes: slices.Clone(m.GetNotes()), ClusterVersion: m.GetClusterVersion(),
-		Cluster: m.GetCluster(), Problems: []statusProblem{}, Notices: []statusProblem{}, source: m,
+		Cluster: m.GetCluster(), Problems: []statusProblem{}, Notices: []statusProblem{},
+		Incidents: []Incident{}, source: m,
 	}
 	for _, n := range m.GetNodes() {
 		row := nodeStatus{
@@ -178,39 +182,76 @@ func PrintStatus(f output.Format, out io.Writer, status Status) error {
 }
 
 func statusTable(f output.Format, out io.Writer, status Status) error {
+	var above, below strings.Builder
 	if status.Cluster != "" {
-		fmt.Fprintf(out, "cluster: %s\n\n", output.Printable(status.Cluster))
+		fmt.Fprintf(&above, "cluster: %s\n\n", output.Printable(status.Cluster))
 	}
-	if len(status.Nodes) > 0 {
-		if err := nodeTable(f, out, status.Nodes); err != nil {
-			return err
-		}
-		fmt.Fprintln(out)
-	}
+
 	p := output.NewPainter(out)
-	for _, note := range append(slices.Clone(status.Notes), disconnectedHint(status)...) {
-		if _, err := fmt.Fprintln(out, p.Paint(output.Yellow, note)); err != nil {
-			return err
-		}
+	for _, note := range status.Notes {
+		fmt.Fprintln(&below, p.Paint(output.Yellow, note))
 	}
-	for _, problem := range status.Problems {
-		if _, err := fmt.Fprintf(out, "%s %s\n", p.Paint(output.Red, "problem ("+problem.Kind+"):"),
-			output.Printable(problem.Message)); err != nil {
-			return err
-		}
-	}
-	// The table, the notes and the summary already show these kinds.
-	redundant := []string{problems.Node, problems.Note, problems.NoConfig, problems.NoNodes}
-	for _, notice := range status.Notices {
-		if !slices.Contains(redundant, notice.Kind) {
-			fmt.Fprintf(out, "%s %s\n", p.Paint(output.Yellow, "notice ("+notice.Kind+"):"), output.Printable(notice.Message))
-		}
+	incidents := slices.DeleteFunc(slices.Clone(status.Incidents), Incident.isRedundant)
+	for _, incident := range incidents {
+		incident.print(&below, p)
+		fmt.Fprintln(&below)
 	}
 	summary := statusSummary(status, p)
 	if len(status.Problems) > 0 {
 		summary += "; " + p.Paint(output.Red, "see the problems above")
 	}
-	_, err := fmt.Fprintln(out, summary)
+	fmt.Fprintln(&below, summary)
+
+	nodes := status.Nodes
+	if rows := terminal.Rows(out); rows > 0 && len(incidents) > 0 && !f.Wide() {
+		nodes = fitNodes(f, nodes, terminal.Width(out), rows-terminal.Height(out, above.String()+below.String()))
+	}
+	fmt.Fprint(out, above.String())
+	if err := printNodes(f, out, nodes, len(status.Nodes)); err != nil {
+		return err
+	}
+	_, err := io.WriteString(out, below.String())
+	return err
+}
+
+// fitNodes returns the nodes whose table fits in a part of a terminal, preferring those that are not ready.
+func fitNodes(f output.Format, all []nodeStatus, width, rows int) []nodeStatus {
+	fits := func(nodes []nodeStatus) bool {
+		var table strings.Builder
+		err := printNodes(f, terminal.Fixed(&table, width), nodes, len(all))
+		return err == nil && strings.Count(table.String(), "\n") <= rows
+	}
+	if len(all) <= 1 || fits(all) {
+		return all
+	}
+
+	var ready, others []nodeStatus
+	for _, n := range all {
+		if n.State == operatorv1.NodeReady {
+			ready = append(ready, n)
+		} else {
+			others = append(others, n)
+		}
+	}
+	sorted, n := append(others, ready...), 1
+	for n < len(all)-1 && fits(sorted[:n+1]) {
+		n++
+	}
+	return sorted[:n]
+}
+
+// printNodes prints some of a cluster's nodes, and counts the rest.
+func printNodes(f output.Format, out io.Writer, nodes []nodeStatus, total int) error {
+	if len(nodes) == 0 {
+		return nil
+	}
+	if err := nodeTable(f, out, nodes); err != nil {
+		return err
+	}
+	if total > len(nodes) {
+		fmt.Fprintf(out, "and %d more; see pyservectl get nodes\n", total-len(nodes))
+	}
+	_, err := fmt.Fprintln(out)
 	return err
 }
 
@@ -261,29 +302,6 @@ func nodeTable(f output.Format, out io.Writer, nodes []nodeStatus) error {
 		}
 	}
 	return output.Table(out, head, rows)
-}
-
-// disconnectedHint returns advice about disconnected nodes, which keep the cluster from converging.
-func disconnectedHint(status Status) []string {
-	var names []string
-	for _, n := range status.Nodes {
-		if n.State == operatorv1.NodeDisconnected {
-			names = append(names, output.Printable(n.Name))
-		}
-	}
-	switch {
-	case status.Converged || len(names) == 0:
-		return nil
-	case len(names) == 1:
-		return []string{
-			fmt.Sprintf("%s is disconnected: start it or check its log; to remove it permanently: pyservectl node "+
-				"revoke %[1]s", names[0]),
-		}
-	}
-	return []string{
-		fmt.Sprintf("%d nodes are disconnected: start them or check their logs; to remove one permanently: "+
-			"pyservectl node revoke NAME", len(names)),
-	}
 }
 
 func statusSummary(status Status, p output.Painter) string {

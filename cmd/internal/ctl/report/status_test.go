@@ -93,7 +93,8 @@ func TestStatusJSONAndYAML(t *testing.T) {
 	}
 	if keys := outputtest.KeysOf(t, out.Bytes()); !slices.Equal(keys, []string{"revision", "digest",
 		"converged", "nodes", "name", "state", "revision", "digest", "listen", "gossip", "note", "since",
-		"version", "listeners", "address", "host", "gossip_address", "cluster", "problems", "notices"}) {
+		"version", "listeners", "address", "host", "gossip_address", "cluster", "problems", "notices",
+		"incidents"}) {
 		t.Errorf("the keys are %v", keys)
 	}
 	var asJSON, asYAML any
@@ -141,27 +142,6 @@ func TestStatusTable(t *testing.T) {
 		}
 		if out.String() != want {
 			t.Errorf("%s:\n%s\nwant\n%s", format, out.String(), want)
-		}
-	}
-}
-
-func TestDisconnectedHint(t *testing.T) {
-	gone := nodeStatus{Name: "n2", State: "disconnected"}
-	for _, tt := range []struct {
-		status Status
-		want   []string
-	}{
-		{Status{Nodes: []nodeStatus{{Name: "n1", State: "ready"}}}, nil},
-		{Status{Nodes: []nodeStatus{gone}, Converged: true}, nil},
-		{Status{Nodes: []nodeStatus{{Name: "n1", State: "ready"}, gone}}, []string{
-			"n2 is disconnected: start it or check its log; to remove it permanently: pyservectl node revoke n2",
-		}},
-		{Status{Nodes: []nodeStatus{gone, gone}}, []string{
-			"2 nodes are disconnected: start them or check their logs; to remove one permanently: pyservectl node revoke NAME",
-		}},
-	} {
-		if got := disconnectedHint(tt.status); !slices.Equal(got, tt.want) {
-			t.Errorf("got %q, want %q", got, tt.want)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
@@ -26,15 +27,16 @@ type statusProblem struct {
 	Since    string `json:"since"`
 	// Requests is the number of affected requests per second, or 0 if it is unknown.
 	Requests float32 `json:"requests_per_second"`
-	// Revision became active shortly before the problem began, and the command Undo undoes it.
+	// Revision, or the latest deploy of Service, can have caused the problem. The command Undo undoes it.
 	Revision uint64 `json:"revision"`
+	Service  string `json:"service"`
 	Undo     string `json:"undo"`
 }
 
 func problemOf(f *problems.Finding) statusProblem {
 	return statusProblem{
 		f.GetKind(), f.GetSubject(), f.GetMessage(), f.GetSeverity(), output.RFC3339(f.GetSince()), f.GetRequests(),
-		f.GetRevision(), f.GetUndo(),
+		f.GetRevision(), f.GetService(), f.GetUndo(),
 	}
 }
 
@@ -47,9 +49,12 @@ func (o *Status) AddProblems(ctx context.Context, c operatorv1.OperatorClient) {
 }
 
 func (o *Status) addProblems(ctx context.Context, c operatorv1.OperatorClient, checker *Checker) {
-	findings, notes := checker.List(ctx, c, o.source, maxProblemsPerKind)
+	list, notes := checker.List(ctx, c, o.source, maxProblemsPerKind)
 	o.Notes = append(o.Notes, notes...)
-	for _, f := range findings {
+	for _, f := range list.GetIncidents() {
+		o.Incidents = append(o.Incidents, IncidentOf(f))
+	}
+	for _, f := range list.GetFindings() {
 		if f.GetNotice() {
 			o.Notices = append(o.Notices, problemOf(f))
 		} else {
@@ -66,14 +71,17 @@ type Checker struct {
 	monitor problems.Monitor
 }
 
-// List returns at most limit findings of each kind, and notes about the checks that the server does not support.
-// A failed check is a finding. known is the server's status.
+// List returns at most limit findings and incidents of each kind, and notes about the checks that the server
+// does not support. A failed check is a finding. known is the server's status.
 func (k *Checker) List(
 	ctx context.Context, c operatorv1.OperatorClient, known *operatorv1.GetStatusResponse, limit int,
-) (_ []*problems.Finding, notes []string) {
+) (_ *operatorv1.ListProblemsResponse, notes []string) {
 	m, err := c.ListProblems(ctx, &operatorv1.ListProblemsRequest{Limit: uint32(limit)})
 	if err == nil {
-		return m.GetFindings(), nil
+		if len(m.GetIncidents()) == 0 {
+			m.Incidents = olderIncidents(m.GetFindings())
+		}
+		return m, nil
 	}
 	s := &problems.State{Status: known, Failed: map[string]error{}}
 	if status.Code(err) == codes.Unimplemented {
@@ -82,7 +90,19 @@ func (k *Checker) List(
 		s.Failed["problems"] = client.RPCError(err)
 	}
 	s.Now = time.Now()
-	return problems.Limit(k.monitor.Update(s), limit), notes
+	return problems.List(k.monitor.Update(s), limit), notes
+}
+
+// olderIncidents groups the findings of a 0.4.0 control node. Their details include the commands, and they name
+// any recent revision, which is thus no sign of a common cause.
+func olderIncidents(findings []*problems.Finding) []*problems.Finding {
+	var converted []*problems.Finding
+	for _, f := range findings {
+		f = proto.CloneOf(f)
+		f.Evidence, f.Revision, f.Undo = f.GetDetail(), 0, ""
+		converted = append(converted, f)
+	}
+	return problems.Incidents(converted)
 }
 
 // collect fills s from the list RPCs. They run concurrently because each blocks for a second when there is no leader.

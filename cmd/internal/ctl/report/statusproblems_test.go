@@ -234,8 +234,14 @@ func TestStatusProblemsAreBounded(t *testing.T) {
 	if err := PrintStatus("table", &out, o); err != nil {
 		t.Fatal(err)
 	}
-	want := `problem (route_down): and 9980 more: see pyservectl get backends
-problem (maintenance): route shop\x1b[2J is in maintenance until 1970-01-01T00:00:00Z
+	want := `problem (route_down): more findings of the kind route_down
+  and 9980 more: see pyservectl get backends
+
+problem (maintenance): route shop\x1b[2J is in maintenance
+  until 1970-01-01T00:00:00Z
+  to end it now, run:
+    pyservectl maintenance end 'shop\x1b[2J'
+
 revision 3 (abababababab): converged, served by every node; see the problems above
 `
 	if !strings.HasSuffix(out.String(), want) {
@@ -264,7 +270,7 @@ func TestStatusWatchShowsNewProblems(t *testing.T) {
 }
 
 func TestStrictIgnoresNotices(t *testing.T) {
-	server := &listingServer{findings: []*operatorv1.Finding{{Kind: "latency", Severity: "warning", Notice: true, Message: "slow"}}}
+	server := &listingServer{findings: []*operatorv1.Finding{{Kind: "latency", Severity: "warning", Notice: true, Title: "Slow"}}}
 	o := sampleStatus()
 	o.AddProblems(t.Context(), server)
 	if err := o.ExitError(true); err != nil {

@@ -174,8 +174,8 @@ func printRouteExplanation(ctx context.Context, f output.Format, c *client.Conn,
 	if err := errors.Join(ifSupported(errTraffic), errBackends, ifSupported(err)); err != nil {
 		return err
 	}
-	findings, _ := new(Checker).List(ctx, c, nil, problems.MaxListed)
-	for _, f := range findings {
+	list, _ := new(Checker).List(ctx, c, nil, problems.MaxListed)
+	for _, f := range list.GetFindings() {
 		switch {
 		case !slices.Contains(f.GetRoutes(), w.Route) && f.GetKind() != problems.CheckFailed:
 		case f.GetNotice():

@@ -56,9 +56,9 @@ function toggleTheme() {
   applyTheme();
 }
 
-// alertOf counts the problems whose cause is on one of a section's pages. The overview counts all.
+// alertOf counts the incidents that link to one of a section's pages. The overview counts all.
 function alertOf(section) {
-  const problems = (feeds.verdict?.problems ?? []).filter(
+  const problems = (feeds.verdict?.incidents ?? []).filter(
     p => p.level !== 'info' && ('' in section.pages || p.link.split('?')[0] in section.pages),
   );
   return problems.length > 0 && h(`span.count.${problems[0].level}`, problems.length, h('span.hidden', ' problems'));

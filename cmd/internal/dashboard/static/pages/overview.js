@@ -20,66 +20,47 @@ import { card, dim, header, loading, routeLink, status, time } from '../ui/parts
 import { rateColumns, table } from '../ui/table.js';
 import { eventFeed } from './events.js';
 import { failureFeed } from './failures.js';
+import { incidentRow } from './incidents.js';
 import { noRoutes } from './routes.js';
 
-const listedProblems = 4;
+const listedIncidents = 6;
 
-const problemRow = p =>
-  h(`a.problem.${p.level}`, { href: p.link }, icon(p.level), h('span', h('b', p.title), dim(p.detail)), icon('next'));
+const verdictBox = (level, ...content) =>
+  h(`section.verdict.${level}`, { id: 'verdict', 'aria-label': 'Health' }, content);
 
-function verdictBox(level, title, detail, href, ...rest) {
-  return h(
-    `section.verdict.${level}`,
-    { id: 'verdict', 'aria-label': 'Health' },
-    h(
-      href ? 'a.headline' : 'div.headline',
-      { href },
-      h('span.emblem', icon(level)),
-      h('div', h('h2', { 'aria-live': 'polite' }, title), h('p', detail)),
-      href && h('span.more', h('span', 'Inspect'), icon('next')),
-    ),
-    rest,
+const headline = (level, title, detail) =>
+  verdictBox(
+    level,
+    h('div.headline', h('span.emblem', icon(level)), h('div', h('h2', { 'aria-live': 'polite' }, title), h('p', detail))),
   );
-}
 
 function verdict() {
   if (link.lost)
-    return verdictBox(
-      'idle',
-      'The state of the cluster is unknown',
-      'Nodes keep serving while no control node is reachable.',
-    );
-  if (!feeds.verdict)
-    return verdictBox('idle', 'Checking the cluster…', 'Reading nodes, routes, certificates and traffic.');
-  const {
-    level,
-    headline,
-    problems: [first, ...rest],
-    more,
-  } = feeds.verdict;
-  if (!first) {
-    return verdictBox(
+    return headline('idle', 'The state of the cluster is unknown', 'Nodes keep serving while no control node is reachable.');
+  if (!feeds.verdict) return headline('idle', 'Checking the cluster…', 'Reading nodes, routes, certificates and traffic.');
+  const { level, incidents, more_incidents: more } = feeds.verdict;
+  if (incidents.length === 0) {
+    return headline(
       level,
-      headline,
+      feeds.verdict.headline,
       feeds.traffic?.total?.requests
         ? 'Requests are succeeding, and no node, endpoint or certificate needs attention.'
         : 'No node, endpoint or certificate needs attention. There were no requests in the last few seconds.',
     );
   }
+
   const all = parameter('problems') === 'all',
-    shown = all ? rest : rest.slice(0, listedProblems);
-  const unlisted = rest.length - shown.length + more;
+    shown = all ? incidents : incidents.slice(0, listedIncidents);
+  const unlisted = incidents.length - shown.length + more;
   return verdictBox(
     level,
-    headline,
-    first.detail,
-    first.link,
-    shown.map(problemRow),
+    h('span.hidden', { 'aria-live': 'polite' }, incidents[0].title),
+    shown.map(incidentRow),
     unlisted > 0 &&
       (all
-        ? h('p.problem.dim', `and ${format.count(unlisted)} more`)
+        ? h('p.unlisted.dim', `and ${format.count(unlisted)} more`)
         : h(
-            'a.problem.dim',
+            'a.unlisted.dim',
             { href: withParameters({ problems: 'all' }), 'data-replace': true },
             `Show ${format.count(unlisted)} more`,
           )),

@@ -23,6 +23,7 @@ import {
   url,
 } from '../ui/parts.js';
 import { list, table } from '../ui/table.js';
+import { incidentRow } from './incidents.js';
 
 const parent = { title: 'Revisions', href: 'revisions' };
 
@@ -83,6 +84,13 @@ function apply() {
   );
 }
 
+// inProgress compares the old and the new version of each running deploy, rollout and watch.
+function inProgress() {
+  const changes = (feeds.verdict?.incidents ?? []).filter(i => i.phase || i.versions.length > 0);
+  if (changes.length === 0) return;
+  return h('section.verdict', { id: 'progress', 'aria-label': 'In progress' }, changes.map(incidentRow));
+}
+
 function deploys() {
   const rows = feeds.revisions?.deploys ?? [];
   return (
@@ -113,7 +121,7 @@ export function revisionsPage() {
     const rows = allRevisions();
     return [
       header({ title: 'Revisions', about: 'Every applied config, newest first. Select one to see what it changed.' }),
-      h('div.stack', rollout(), apply()),
+      h('div.stack', inProgress(), rollout(), apply()),
       render({
         rows,
         none: empty('revisions', 'No config has been applied yet', 'Run ', h('code', 'pyservectl apply FILE'), '.'),

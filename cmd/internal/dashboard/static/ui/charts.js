@@ -74,13 +74,13 @@ function timelineOf({ points, step_seconds: step, now }, seconds) {
 
 const applyMarker = ({ revision, created }) => ({
   time: Date.parse(created) / 1000,
-  label: `#${revision}`,
+  label: `config #${revision}`,
   description: `Revision ${revision} applied`,
 });
 
-const deployMarker = ({ service, result, ended }) => ({
+const deployMarker = ({ service, kind, result, ended }) => ({
   time: Date.parse(ended) / 1000,
-  label: result === 'deployed' ? '▲' : '▼',
+  label: result === 'deployed' && kind !== 'rollback' ? 'deploy' : 'rollback',
   description: `Service ${service} ${result.replace('_', ' ')}`,
 });
 

@@ -30,7 +30,8 @@ const top = 16;
 const bottom = 142;
 const valueTickSpacing = 32;
 const timeTickSpacing = 58;
-const markerLabelSpacing = 32;
+const markerCharacterWidth = 5.5;
+const markerLabelGap = 6;
 const markerHoverDistance = 8;
 const minDragDistance = 6;
 
@@ -253,16 +254,19 @@ function lines(data, scale) {
 }
 
 /**
- * markers omits a label that would overlap the label of a newer marker.
+ * markers moves a label to the left if it would overlap the label of a newer marker, and omits it if it would then
+ * be beside its line.
  * @param {Data} data
  * @param {Scale} scale
  */
 function markers(data, scale) {
-  let labeledX = Infinity;
+  let free = scale.right + rightMargin; // the right edge of the room for labels
   return data.markers.map(({ time, label }) => {
     const x = scale.x(time);
-    const labeled = labeledX - x > markerLabelSpacing;
-    if (labeled) labeledX = x;
-    return h('g.marker', h('path', { d: verticalLine(x) }), labeled && h('text', { x, y: top - 4 }, label));
+    const half = (label.length * markerCharacterWidth) / 2;
+    const center = Math.min(x, free - half);
+    const labeled = x - center <= half + markerLabelGap;
+    if (labeled) free = center - half - markerLabelGap;
+    return h('g.marker', h('path', { d: verticalLine(x) }), labeled && h('text', { x: center, y: top - 4 }, label));
   });
 }

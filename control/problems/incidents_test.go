@@ -1,0 +1,135 @@
+package problems
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// wantIncidents checks the incidents, each written as "TITLE | EFFECT | … | COMMAND".
+func wantIncidents(t *testing.T, findings []*Finding, want ...string) {
+	t.Helper()
+	var got []string
+	for _, f := range List(findings, 20).GetIncidents() {
+		parts := slices.Concat([]string{f.GetTitle()}, f.GetEffects(), []string{f.GetCommand()})
+		got = append(got, strings.Join(parts, " | "))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+func backendFor(address, state string, routes ...string) (rows []*operatorv1.BackendSummary) {
+	for _, route := range routes {
+		rows = append(rows, &operatorv1.BackendSummary{Route: route, Address: address, State: state, Weight: 1})
+	}
+	return rows
+}
+
+func TestOneIncidentPerCause(t *testing.T) {
+	nodes := func(states ...string) *operatorv1.GetStatusResponse {
+		status := &operatorv1.GetStatusResponse{Revision: 1}
+		for i, state := range states {
+			status.Nodes = append(status.Nodes, &operatorv1.NodeStatus{Name: fmt.Sprint("n", i+1), State: state})
+		}
+		return status
+	}
+	var many []string
+	for i := range 100 {
+		many = append(many, fmt.Sprintf("r%02d", i))
+	}
+	shop := &resourcev1.Route{Hosts: []string{"shop.example"}}
+
+	for name, tt := range map[string]struct {
+		state State
+		want  []string
+	}{
+		"an application with more routes than the limit": {
+			State{Backends: backendFor("a:1", "unhealthy", many...)},
+			[]string{
+				"Endpoint a:1 is unhealthy | Route r00 has no healthy backend (also r01, r02, r03 and 96 more) | " +
+					"pyservectl why r00",
+			},
+		},
+		"an application and a node": {
+			State{Backends: backendFor("a:1", "unhealthy", "x", "y"), Status: nodes("ready", "disconnected")},
+			[]string{
+				"Endpoint a:1 is unhealthy | Route x has no healthy backend (also y) | pyservectl why x",
+				"Node n2 is disconnected | pyservectl node revoke n2",
+			},
+		},
+		"two applications on a node that fails open": {
+			State{
+				Backends: append(backendFor("a:1", "unhealthy", "x"), backendFor("b:1", "unhealthy", "y")...),
+				Status: &operatorv1.GetStatusResponse{Revision: 1, Nodes: []*operatorv1.NodeStatus{
+					{Name: "n1", State: "ready", Gossip: "alive", Revision: 1, Note: "too few healthy backends"},
+				}},
+				FailingOpen: map[string]bool{"n1": true},
+			},
+			[]string{
+				"Endpoint a:1 is unhealthy | Route x has no healthy backend | pyservectl why x",
+				"Endpoint b:1 is unhealthy | Route y has no healthy backend | pyservectl why y",
+			},
+		},
+		"a few failed requests, and more failed attempts": {
+			State{
+				Now: time.Unix(1e9, 0), Backends: backendFor("a:1", "healthy", "x"),
+				Traffic: &operatorv1.GetTrafficResponse{
+					Seconds: 10, Routes: map[string]*operatorv1.Rates{"x": {Requests: 100, Errors: 2}},
+					Backends: map[string]*operatorv1.Rates{"a:1": {Requests: 100, Errors: 4}},
+				},
+			},
+			[]string{"2% of requests to x are failing | 4% of attempts to a:1 are failing | pyservectl why x"},
+		},
+		"all nodes": {
+			State{Status: nodes("disconnected", "disconnected")},
+			[]string{"Node n1 is disconnected (also n2) | No connected node is ready | pyservectl node revoke n1"},
+		},
+		"a drained backend": {
+			State{Backends: backendFor("a:1", "draining", "x", "y"), Drained: []string{"a:1"}},
+			[]string{"Route x has no healthy backend (also y) | pyservectl backend undrain a:1"},
+		},
+		"a host in maintenance": {
+			State{
+				Config:      &model.Resources{Routes: map[string]*resourcev1.Route{"x": shop, "y": shop}},
+				Maintenance: []*fleetv1.Maintenance{{Route: "x"}, {Route: "y"}, {Route: "z"}},
+			},
+			[]string{
+				"Route x is in maintenance (also y) | pyservectl maintenance end shop.example",
+				"Route z is in maintenance | pyservectl maintenance end z",
+			},
+		},
+		"no quorum": {
+			State{Controls: []*operatorv1.ControlSummary{
+				{Name: "c1", Role: "follower", Reachable: true}, {Name: "c2", Role: "follower"},
+				{Name: "c3", Role: "follower"},
+			}},
+			[]string{"Control node c2 is unreachable (also c3) | The control nodes have no leader | pyservectl get controls"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) { wantIncidents(t, new(Monitor).Update(&tt.state), tt.want...) })
+	}
+}
+
+func TestIncidentUndoesOnlyWhatEndsAllItsProblems(t *testing.T) {
+	s := newSimulation(t)
+	s.edit(&resourcev1.Route{}, poolOf("a"))
+	s.run(200)
+	s.edit(&resourcev1.Route{}, poolOf("b"))
+	s.crash()
+	s.run(1)
+	wantIncidents(t, s.findings,
+		"Endpoint b:1 is unhealthy | Route shop has no healthy backend | pyservectl rollback 2")
+
+	s.Backends = append(s.Backends, backendFor("b:1", "unhealthy", "blog")...) // not changed by the revision
+	s.run(1)
+	wantIncidents(t, s.findings,
+		"Endpoint b:1 is unhealthy | Route blog has no healthy backend (also shop) | pyservectl why blog")
+}
