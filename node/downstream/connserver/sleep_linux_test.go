@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -265,6 +266,7 @@ func TestTLSConnectionsDoNotSleep(t *testing.T) {
 
 // A request that arrives while its connection is put to sleep must not be lost.
 func TestRequestDuringTransitionToSleep(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(32)) // exercises the shards of the sleeping connections
 	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	over := make(chan struct{})
 	var lulling, clients sync.WaitGroup
