@@ -20,6 +20,17 @@ import (
 
 func accept(*fleetv1.Release, *Bundle) error { return nil }
 
+// marshal returns the content of a bundle file.
+func marshal(release *fleetv1.Release, b *Bundle) ([]byte, error) {
+	head, err := proto.Marshal(release)
+	if err != nil {
+		return nil, err
+	}
+	var content bytes.Buffer
+	_, err = writeContent(&content, head, b)
+	return seal(content.Bytes()), err
+}
+
 // save stores a bundle whose predecessor has passed its trial.
 func save(d *Directory, release *fleetv1.Release, b *Bundle) error {
 	staged, err := d.Stage(release, b, 1)
@@ -143,7 +154,7 @@ func TestReleaseIsBoundToKeyEpochRevisionAndDigest(t *testing.T) {
 func TestFileRoundTripAndEveryFlippedBitIsRefused(t *testing.T) {
 	b := sample(t, 80)
 	digest := b.Digest()
-	data, err := Marshal(&fleetv1.Release{Epoch: 1, Revision: 3, Digest: digest[:]}, b)
+	data, err := marshal(&fleetv1.Release{Epoch: 1, Revision: 3, Digest: digest[:]}, b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -258,7 +269,7 @@ func TestStaleTempFilesAreRemoved(t *testing.T) {
 }
 
 func FuzzUnmarshal(f *testing.F) {
-	data, _ := Marshal(&fleetv1.Release{Revision: 1}, sample(f, 80))
+	data, _ := marshal(&fleetv1.Release{Revision: 1}, sample(f, 80))
 	f.Add(data)
 	f.Add([]byte(fileMagic))
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -266,7 +277,7 @@ func FuzzUnmarshal(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := Marshal(release, b)
+		again, err := marshal(release, b)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,12 +1,12 @@
 package bundle
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/pyserve/pyserve/config/model"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 func route(name, body string) Resource { return Resource{Key{model.KindRoute, name}, []byte(body)} }
@@ -107,11 +107,11 @@ func BenchmarkApplyOneOf10kRoutes(b *testing.B) {
 	}
 }
 
-func BenchmarkMarshal100kRoutes(b *testing.B) {
+func BenchmarkWrite100kRoutes(b *testing.B) {
 	whole := large(b, 100_000, "")
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := Marshal(&fleetv1.Release{}, whole); err != nil {
+		if _, err := writeContent(sha256.New(), nil, whole); err != nil {
 			b.Fatal(err)
 		}
 	}

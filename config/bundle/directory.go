@@ -1,12 +1,15 @@
 package bundle
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"google.golang.org/protobuf/proto"
 
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -52,22 +55,29 @@ func openDirectory(path string, disk fsOps) (*Directory, error) {
 type Staged struct {
 	directory    *Directory
 	bundle, mark string // temporary files; empty once renamed
+
+	// The bundle's trailer is blank until Commit. Hashing a large bundle takes longer than compiling a
+	// small change, and would delay serving it.
+	file    file // nil once closed
+	head    []byte
+	content *Bundle
 }
 
 // Stage writes the bundle and its trial mark to temporary files, so that a full disk is detected before
 // anything changes. tries is stored in the mark. The files have mode 0600, because bundles contain private
 // keys.
 func (d *Directory) Stage(release *fleetv1.Release, b *Bundle, tries uint64) (*Staged, error) {
-	data, err := Marshal(release, b)
+	head, err := proto.Marshal(release)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("encode release: %w", err)
 	}
 	mark, err := Trial{release, tries}.marshal()
 	if err != nil {
 		return nil, err
 	}
-	s := &Staged{directory: d}
-	if s.bundle, err = d.writeTemporary(data); err == nil {
+
+	s := &Staged{directory: d, head: head, content: b}
+	if err = s.writeBundle(); err == nil {
 		s.mark, err = d.writeTemporary(mark)
 	}
 	if err != nil {
@@ -75,6 +85,35 @@ func (d *Directory) Stage(release *fleetv1.Release, b *Bundle, tries uint64) (*S
 		return nil, fmt.Errorf("cannot write revision %d to disk: %w", release.GetRevision(), err)
 	}
 	return s, nil
+}
+
+func (s *Staged) writeBundle() (err error) {
+	if s.file, err = s.directory.fs.create(s.directory.path, temporaryPattern); err != nil {
+		return err
+	}
+	s.bundle = s.file.Name()
+
+	if _, err := writeContent(s.file, s.head, s.content); err != nil {
+		return err
+	}
+	if _, err := s.file.Write(make([]byte, sha256.Size)); err != nil {
+		return err
+	}
+	return s.file.Sync()
+}
+
+// writeTrailer completes the bundle's file and closes it.
+func (s *Staged) writeTrailer() error {
+	h := sha256.New()
+	size, _ := writeContent(h, s.head, s.content) // a hash never fails
+
+	_, err := s.file.WriteAt(h.Sum(nil), size)
+	if err == nil {
+		err = s.file.Sync()
+	}
+	err = errors.Join(err, s.file.Close())
+	s.file = nil
+	return err
 }
 
 // BeginTrial durably installs the trial mark, so that the next start can detect a crash caused by the bundle.
@@ -102,6 +141,10 @@ const (
 // Commit makes the staged bundle current. After an error, either the old or the new bundle is current.
 func (s *Staged) Commit(fallback Fallback) error {
 	defer s.Discard()
+	if err := s.writeTrailer(); err != nil {
+		return fmt.Errorf("cannot complete new bundle: %w", err)
+	}
+
 	switch {
 	case fallback == KeepNone:
 		err := s.directory.fs.remove(filepath.Join(s.directory.path, previousFile))
@@ -125,6 +168,10 @@ func (s *Staged) Commit(fallback Fallback) error {
 func (s *Staged) Discard() {
 	if s == nil {
 		return
+	}
+	if s.file != nil {
+		s.file.Close()
+		s.file = nil
 	}
 	for _, file := range []string{s.bundle, s.mark} {
 		if file != "" {

@@ -21,6 +21,7 @@ type fsOps struct {
 
 type file interface {
 	io.WriteCloser
+	io.WriterAt
 	Name() string
 	Sync() error
 }

@@ -147,6 +147,19 @@ func (f *faultyFile) Write(data []byte) (n int, err error) {
 	return n, f.disk.do("write", write(data[:len(data)/2]), write(data))
 }
 
+func (f *faultyFile) WriteAt(data []byte, offset int64) (n int, err error) {
+	write := func(part []byte) func() error {
+		return func() error {
+			n, err = f.file.WriteAt(part, offset)
+			if f.disk.model != nil {
+				f.disk.model.overwrite(f.Name(), part, offset)
+			}
+			return err
+		}
+	}
+	return n, f.disk.do("write", write(data[:len(data)/2]), write(data))
+}
+
 func (f *faultyFile) Sync() error {
 	return f.disk.do("fsync", nil, func() error {
 		if f.disk.model != nil {

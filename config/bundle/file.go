@@ -6,7 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math/bits"
+	"io"
 	"slices"
 	"strings"
 
@@ -21,37 +21,42 @@ import (
 // resource's kind, name and body, and a SHA-256 trailer. Fields are prefixed with their uvarint length.
 const fileMagic = "pyserve bundle 1\n"
 
-// Marshal encodes a bundle and its release with a checksum, as stored on disk.
-func Marshal(release *fleetv1.Release, b *Bundle) ([]byte, error) {
-	head, err := proto.Marshal(release)
-	if err != nil {
-		return nil, fmt.Errorf("encode release: %w", err)
-	}
-	out := make([]byte, 0, b.fileBytes()+len(head)) // growing the slice would triple the garbage
-	out = appendField(append(out, fileMagic...), head)
-	out = binary.AppendUvarint(out, uint64(len(b.resources)))
+// pieceBytes is the most that is hashed at once. Hashing is not preemptible, so a stop-the-world
+// pause would otherwise stall requests for the whole bundle.
+const pieceBytes = 32 << 10
+
+// writeContent writes a bundle file without its trailer, and returns the number of bytes written.
+// head is the encoded release. It uses a small buffer, since a copy of a large bundle would start a
+// garbage collection.
+func writeContent(w io.Writer, head []byte, b *Bundle) (size int64, err error) {
+	buffer := appendField([]byte(fileMagic), head)
+	buffer = binary.AppendUvarint(buffer, uint64(len(b.resources)))
 	var pace Pace
+	flush := func() error {
+		for piece := range slices.Chunk(buffer, pieceBytes) {
+			pace.LongStep()
+			if _, err := w.Write(piece); err != nil {
+				return err
+			}
+		}
+		size += int64(len(buffer))
+		buffer = buffer[:0]
+		return nil
+	}
+
 	for _, r := range b.resources {
-		pace.Step()
-		out = appendField(out, r.Kind)
-		out = appendField(out, r.Name)
-		out = appendField(out, r.Body)
+		if len(buffer)+len(r.Body) > pieceBytes {
+			if err := flush(); err != nil {
+				return 0, err
+			}
+		}
+		buffer = appendField(buffer, r.Kind)
+		buffer = appendField(buffer, r.Name)
+		buffer = appendField(buffer, r.Body)
 	}
-	return seal(out), nil
+	err = flush()
+	return size, err
 }
-
-// fileBytes returns an upper bound on the size of the bundle's file, excluding the release.
-func (b *Bundle) fileBytes() int {
-	size := len(fileMagic) + 2*binary.MaxVarintLen64 + sha256.Size
-	for i := range b.resources {
-		r := &b.resources[i]
-		size += fieldBytes(len(r.Kind)) + fieldBytes(len(r.Name)) + fieldBytes(len(r.Body))
-	}
-	return size
-}
-
-// fieldBytes returns the size of a field, including its length prefix.
-func fieldBytes(length int) int { return length + (bits.Len(uint(length)|1)+6)/7 }
 
 // seal appends the SHA-256 of data.
 func seal(data []byte) []byte {
@@ -59,12 +64,11 @@ func seal(data []byte) []byte {
 	return append(data, sum[:]...)
 }
 
-// checksum returns the SHA-256 of data. It hashes small chunks because hashing is not preemptible, and a
-// stop-the-world pause would otherwise stall requests for the whole bundle.
+// checksum returns the SHA-256 of data.
 func checksum(data []byte) (sum Sum) {
 	h := sha256.New()
 	var pace Pace
-	for piece := range slices.Chunk(data, 32<<10) {
+	for piece := range slices.Chunk(data, pieceBytes) {
 		pace.Step()
 		h.Write(piece)
 	}
@@ -105,7 +109,7 @@ func checkVersion(magic string, data []byte) error {
 	return datafile.Check(version, known)
 }
 
-// Unmarshal decodes the output of [Marshal] and verifies its checksum, but not the release signature.
+// Unmarshal decodes a bundle file and verifies its checksum, but not the release signature.
 func Unmarshal(data []byte) (*fleetv1.Release, *Bundle, error) {
 	r, err := unseal(fileMagic, data)
 	if err != nil {

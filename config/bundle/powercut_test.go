@@ -64,6 +64,10 @@ func (m *diskModel) write(name string, data []byte) {
 	file.written = append(file.written, data...)
 }
 
+func (m *diskModel) overwrite(name string, data []byte, offset int64) {
+	copy(m.seen()[filepath.Base(name)].written[offset:], data)
+}
+
 func (m *diskModel) fsync(name string) {
 	file := m.seen()[filepath.Base(name)]
 	file.safe = slices.Clone(file.written)

@@ -3,7 +3,7 @@ package bundle
 import (
 	"bytes"
 	"crypto/ed25519"
-	"encoding/binary"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -91,18 +91,29 @@ func TestApplyAllEqualsApplyingEachDelta(t *testing.T) {
 	})
 }
 
-func TestFileSizeIsPredicted(t *testing.T) {
+// The sizes are around the limits of a length prefix and of the write buffer.
+func TestStoredBundleLoadsAtAnySize(t *testing.T) {
+	d, err := openDirectory(t.TempDir(), quickDisk)
+	if err != nil {
+		t.Fatal(err)
+	}
+	sizes := rapid.SampledFrom([]int{0, 127, 128, 16383, 16384, pieceBytes - 1, 2 * pieceBytes})
 	rapid.Check(t, func(t *rapid.T) {
-		b := made(t, []Resource{
-			{Key{model.KindPool, strings.Repeat("n", rapid.SampledFrom([]int{0, 127, 128, 16383, 16384}).Draw(t, "name"))}, nil},
-			{Key{model.KindRoute, ""}, make([]byte, rapid.SampledFrom([]int{0, 127, 128, 16383, 16384, 2097151, 2097152}).Draw(t, "body"))},
+		want := made(t, []Resource{
+			{Key{model.KindPool, strings.Repeat("n", sizes.Draw(t, "name"))}, nil},
+			{Key{model.KindRoute, "a"}, bytes.Repeat([]byte("a"), sizes.Draw(t, "first body"))},
+			{Key{model.KindRoute, "b"}, bytes.Repeat([]byte("b"), sizes.Draw(t, "second body"))},
 		})
-		data, err := Marshal(&fleetv1.Release{}, b)
-		if err != nil {
+		if err := save(d, &fleetv1.Release{}, want); err != nil {
 			t.Fatal(err)
 		}
-		if most := b.fileBytes(); len(data) > most || len(data) < most-2*binary.MaxVarintLen64 {
-			t.Fatalf("the file has %d bytes, at most %d were thought of", len(data), most)
+
+		_, got, skipped, err := d.Load(func(*fleetv1.Release, *Bundle) error { return nil })
+		if err := errors.Join(skipped, err); err != nil {
+			t.Fatal(err)
+		}
+		if got.Digest() != want.Digest() {
+			t.Fatalf("digest = %s, want %s", got.Digest(), want.Digest())
 		}
 	})
 }
@@ -257,7 +268,7 @@ func TestEveryFlippedBitIsRefused(t *testing.T) {
 			t.Fatal("a flipped bit of the key is accepted")
 		}
 
-		data, err := Marshal(release, b)
+		data, err := marshal(release, b)
 		if err != nil {
 			t.Fatal(err)
 		}
