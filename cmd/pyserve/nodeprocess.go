@@ -69,6 +69,8 @@ type nodeProcess struct {
 	stopWatchdog func(context.Context) error
 	// copied is set while another process uses the node's identity.
 	copied atomic.Bool
+	// offered passes the arrival of a bundle to memory.TuneGC.
+	offered chan struct{}
 
 	unlockDataDir func() error // idempotent; nil without a data directory
 	admin         *admin.Server
@@ -194,7 +196,7 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 		},
 		Gossip: m.address, OnIdentity: m.updateIdentity, Peers: m.servingPeers, Logger: logger,
 		ControlAlive: m.controlAlive, Unreachable: m.unreachable,
-		Docker: p.docker, ConfigFile: o.configFile, OwnToken: o.ownToken,
+		Docker: p.docker, ConfigFile: o.configFile, OwnToken: o.ownToken, Offered: p.offered,
 	})
 }
 
@@ -268,7 +270,10 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
-	p.undo.Add(daemon.RunInBackground(func(ctx context.Context) { memory.TuneGC(ctx, memoryBudget) }))
+	p.offered = make(chan struct{}, 1)
+	p.undo.Add(daemon.RunInBackground(func(ctx context.Context) {
+		memory.TuneGC(ctx, memoryBudget, p.offered)
+	}))
 	if o.docker != "" {
 		if p.docker, err = docker.New(o.docker, m == nil, logger); err != nil {
 			return fmt.Errorf("--docker: %w", err)

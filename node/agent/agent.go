@@ -74,6 +74,8 @@ type Options struct {
 	// OnCopied, if non-nil, is called with true when another process is found to use the node's identity, and
 	// with false when a control node accepts this process again.
 	OnCopied func(copied bool)
+	// Offered, if non-nil and not full, gets a value when a control node begins to send a bundle.
+	Offered chan<- struct{}
 	// Peers optionally returns the cluster members that serve a release. The agent fetches releases from them
 	// while no control node is reachable, or while its control node does not deliver them.
 	Peers func() []Peer

@@ -249,6 +249,10 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 	case *fleetv1.ToNode_Offer:
 		s.discard()
 		s.offer = &offer{head: m.Offer}
+		select {
+		case s.agent.options.Offered <- struct{}{}:
+		default:
+		}
 		return nil
 	case *fleetv1.ToNode_OfferPart:
 		return s.addPart(m.OfferPart)

@@ -81,7 +81,8 @@ func machineMemory(system fs.FS) int64 {
 
 // TuneGC keeps the process's memory use close to the budgeted amount until ctx is done. By default, Go lets
 // garbage grow to the size of the live heap, and an idle process retains that garbage for minutes.
-func TuneGC(ctx context.Context, b *budget.Budget) {
+// offered signals the arrival of a config, which a collection should not delay.
+func TuneGC(ctx context.Context, b *budget.Budget, offered <-chan struct{}) {
 	const interval, trimAbove = 250 * time.Millisecond, 32 << 20
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
@@ -92,12 +93,15 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 	other := int64(minHeap) // live data excluding the cache
 	var peak int64
 	var busy time.Time // when usage was last near its peak
+	var lastOffer time.Time
 	for {
 		var fresh bool
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
+		case <-offered:
+			lastOffer = time.Now()
 		case <-collected: // a cache can fill within one interval
 			collected, fresh = nextCollection(), true
 		}
@@ -108,6 +112,9 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 			other = estimateOther(other, heap-cached)
 		}
 		quiet := quietGCPercent(rate.update(samples[1].Value.Uint64(), time.Now()), heap)
+		if time.Since(lastOffer) < interval {
+			quiet = 100
+		}
 		if p := min(gcPercent(used, heap), cacheGCPercent(cached, other), quiet); tunes && p != percent {
 			percent = p
 			debug.SetGCPercent(p)
