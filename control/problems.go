@@ -35,6 +35,9 @@ func (c *Control) Observe(ctx context.Context) {
 	poller.Go(func() { c.Traffic.Run(ctx) })
 	for ctx.Err() == nil {
 		changed, began := c.store.Changed(), time.Now()
+		if c.options.Managed != nil { // changes are frequent, and a check would delay each
+			changed = nil
+		}
 		if c.Leadership.IsFollower() {
 			c.monitor.Reset()
 		} else {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -192,6 +193,55 @@ func TestSecretDeletedBeforeItIsReadIsMissing(t *testing.T) {
 	c.stored = cachesWith(t)
 	c.expect("", "tls")
 	c.expect(c.putSecret("tls"), "tls")
+}
+
+func TestSecretOfANewIngressIsReadBeforeTheOthersAreConverted(t *testing.T) {
+	c := newSecretCluster(t)
+	for i := range 20 {
+		put(t, c.cached, strings.NewReplacer("name: web, uid: in", fmt.Sprintf("name: a%d, uid: a%[1]d", i),
+			"tls}", "other}", "web.example", fmt.Sprintf("a%d.example", i)).Replace(tlsIngress))
+	}
+	if err := c.cached["Ingress"].Delete(parse(t, tlsIngress)); err != nil {
+		t.Fatal(err)
+	}
+	c.expect("")
+
+	put(t, c.cached, tlsIngress)
+	certificate := c.putSecret("tls")
+	c.translator.contents.read = func(ctx context.Context, key client.ObjectKey, into client.Object,
+		_ ...client.GetOption,
+	) error {
+		if _, visited := c.translator.references[reference{"Secret", "ns", "other"}]; visited {
+			t.Error("the unchanged Ingresses were converted before the Secret was read")
+		}
+		return c.read(ctx, key, into)
+	}
+	c.expect(certificate, "tls")
+}
+
+func TestChangeThatASnapshotHasSeenIsNotTranslatedAgain(t *testing.T) {
+	c := newSecretCluster(t)
+	secret := reference{"Secret", "ns", "tls"}
+	check := func(s *snapshot, after string, want bool) {
+		t.Helper()
+		if got := c.translator.isOutdated(s, secret); got != want {
+			t.Errorf("after %s: isOutdated = %v, want %v", after, got, want)
+		}
+	}
+
+	s := c.expect("")
+	created := c.putSecret("tls")
+	check(s, "the creation", true)
+
+	s = c.expect(created, "tls")
+	check(s, "a late event", false)
+	c.putSecret("tls")
+	check(s, "a renewal", true)
+
+	if err := c.cached["Secret"].Delete(c.cached.lookup("Secret", "ns", "tls")); err != nil {
+		t.Fatal(err)
+	}
+	check(s, "the deletion", true)
 }
 
 func TestStatusUpdateIsNotTranslatedAgain(t *testing.T) {

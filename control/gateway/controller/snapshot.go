@@ -75,23 +75,54 @@ func newTranslator(c caches, defaults *provision.Parameters, read reader) *trans
 // has the previous version of an object, or treats it as missing (see [translator.resolve]), or is nil.
 func (t *translator) translate(ctx context.Context) (*snapshot, error) {
 	// All attempts use the same routes, so that a stream of new ones cannot postpone the result.
+	previous, references := t.routes, len(t.references)
 	objects, ingresses := t.listObjects()
 	readErr := t.contents.load(ctx, t.contents.outdated())
+	t.findUnloaded(objects.Gateways, ingresses, previous)
 	for {
-		t.references, t.unloaded = make(map[reference]client.Object, len(t.references)), nil
+		err := t.contents.load(ctx, t.unloaded)
+		if err != nil && slices.ContainsFunc(t.unloaded, t.isUnknown) {
+			return nil, err
+		}
+		readErr = cmp.Or(readErr, err)
+
+		t.references, t.unloaded = make(map[reference]client.Object, references), nil
 		if s := t.attempt(objects, ingresses); len(t.unloaded) == 0 {
 			maps.DeleteFunc(t.contents.loaded, func(r reference, _ content) bool { return !s.uses(r) })
 			maps.DeleteFunc(t.contents.failures, func(r reference, _ int) bool { return !s.uses(r) })
 			t.hasSnapshot = true
 			return s, readErr
 		}
-
-		err := t.contents.load(ctx, t.unloaded)
-		if err != nil && slices.ContainsFunc(t.unloaded, t.isUnknown) {
-			return nil, err
-		}
-		readErr = cmp.Or(readErr, err)
 	}
+}
+
+// findUnloaded sets t.unloaded to what the changed Ingresses lack, if they are few. That saves an
+// attempt with all Ingresses.
+func (t *translator) findUnloaded(gateways []*gatewayv1.Gateway, ingresses []*networkingv1.Ingress,
+	previous map[types.UID]client.Object,
+) {
+	t.references, t.unloaded = map[reference]client.Object{}, nil
+	changed := slices.DeleteFunc(slices.Clone(ingresses), func(in *networkingv1.Ingress) bool {
+		return previous[in.UID] == client.Object(in)
+	})
+	if len(changed) == 0 || len(changed) > len(ingresses)/10 {
+		return
+	}
+
+	converter := ingress.Converter{Config: t.ingresses.Config}
+	objects := &translate.Objects{Gateways: gateways}
+	objects.Proxies = map[types.NamespacedName]translate.Proxies{}
+	converter.Convert(objects, list[*networkingv1.IngressClass](t.caches), changed, t.lookup)
+}
+
+// isOutdated reports whether a change of an object is missing from the snapshot.
+func (t *translator) isOutdated(s *snapshot, r reference) bool {
+	used := s.references[r]
+	if used == nil {
+		return s.uses(r)
+	}
+	cached := t.caches.lookup(r.kind, r.namespace, r.name)
+	return cached == nil || cached.GetResourceVersion() != used.GetResourceVersion()
 }
 
 // resolve is like [contents.lookup], but treats an unreadable object as missing if that causes no outage:

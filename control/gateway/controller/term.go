@@ -183,7 +183,7 @@ func (t *term) translateChanges(ctx context.Context) {
 
 		if err == nil {
 			retry = 0
-			if !t.awaitChange(ctx, s.uses) {
+			if !t.awaitChange(ctx, func(r reference) bool { return translator.isOutdated(s, r) }) {
 				return
 			}
 			continue
@@ -199,10 +199,10 @@ func (t *term) translateChanges(ctx context.Context) {
 	}
 }
 
-// awaitChange waits until an object that the snapshot uses changes. It returns false if ctx is done.
-func (t *term) awaitChange(ctx context.Context, uses func(reference) bool) bool {
+// awaitChange waits for a change that matters. It returns false if ctx is done.
+func (t *term) awaitChange(ctx context.Context, matters func(reference) bool) bool {
 	for t.changed.wait(ctx, 0) {
-		if slices.ContainsFunc(t.takeChanges(), uses) {
+		if slices.ContainsFunc(t.takeChanges(), matters) {
 			return true
 		}
 	}

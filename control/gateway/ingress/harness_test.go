@@ -252,7 +252,9 @@ func (c *cluster) expectWarnings(want ...string) {
 // numbering of regexes.
 func expectEquivalentConfig(t *testing.T, g *translate.Gateway) {
 	t.Helper()
-	parsed, problems := config.Parse(g.Config(), func(name string) ([]byte, error) { return g.Files[name], nil }, config.AllowEmpty)
+	files := g.Files()
+	read := func(name string) ([]byte, error) { return files[name], nil }
+	parsed, problems := config.Parse(g.Config(), read, config.AllowEmpty)
 	if parsed == nil || g.Err != nil {
 		t.Fatalf("invalid config: %v, %v\n%s", g.Err, problems, g.Config())
 	}

@@ -61,6 +61,7 @@ func (c *Converter) Convert(objects *translate.Objects, classes []*networkingv1.
 		Converter: c, objects: objects, lookup: lookup, gateways: byName(objects.Gateways),
 		reports: c.Config.selectIngresses(classes, ingresses), previous: c.conversions,
 		inputs: make(map[serverKey]*serverInput, len(c.servers)),
+		keys:   make([]serverKey, 0, len(c.servers)),
 	}
 	c.conversions = make(map[conversionID]*conversion, len(p.reports))
 	objects.IngressRoutes, objects.IngressCertificates, objects.IngressGateways = nil, nil, nil
@@ -146,11 +147,13 @@ func (p *pass) dropCanaryHosts() {
 
 func (p *pass) join(c *conversion, host string) {
 	key := serverKey{c.gateway, host}
-	if p.inputs[key] == nil {
-		p.inputs[key] = &serverInput{serverKey: key, source: host}
+	in := p.inputs[key]
+	if in == nil {
+		in = &serverInput{serverKey: key, source: host}
+		p.inputs[key] = in
 		p.keys = append(p.keys, key)
 	}
-	p.inputs[key].members = append(p.inputs[key].members, c)
+	in.members = append(in.members, c)
 }
 
 // addGateways gives each Gateway that serves Ingresses the defaults of ingress-nginx.

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	networkingv1 "k8s.io/api/networking/v1"
-	"k8s.io/apimachinery/pkg/api/equality"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/ptr"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
@@ -88,10 +87,14 @@ func (r Report) StatusUpdate(addresses []gatewayv1.GatewayStatusAddress) *networ
 			points = append(points, networkingv1.IngressLoadBalancerIngress{Hostname: a.Value})
 		}
 	}
-	if equality.Semantic.DeepEqual(points, r.Ingress.Status.LoadBalancer.Ingress) {
+	if slices.EqualFunc(points, r.Ingress.Status.LoadBalancer.Ingress, isSamePoint) {
 		return nil
 	}
 	updated := r.Ingress.DeepCopy()
 	updated.Status.LoadBalancer.Ingress = points
 	return updated
+}
+
+func isSamePoint(a, b networkingv1.IngressLoadBalancerIngress) bool {
+	return a.IP == b.IP && a.Hostname == b.Hostname && len(a.Ports)+len(b.Ports) == 0
 }

@@ -23,7 +23,6 @@ func (g *gateway) sortedPorts() []*port {
 
 // render sets the Gateway's resources, config, files, digest and ports.
 func (g *gateway) render(s *snapshot, t *table, proxies Proxies) {
-	g.Files = t.files
 	var listeners, clientAuth []*line
 	var certificates []*certificateEntry
 	item := func(list *[]*line, m mapping) { *list = append(*list, lineOf(m)) }
@@ -52,7 +51,7 @@ func (g *gateway) render(s *snapshot, t *table, proxies Proxies) {
 			terminated = append(terminated, t.terminated[l]...)
 			certificates = append(certificates, l.certificateEntries()...)
 			if a := l.clientAuth; a != nil {
-				auth, g.Files[a.file] = mapping{"listeners": scope, "mode": a.mode, "ca_file": a.file}, a.pem
+				auth, t.files[a.file] = mapping{"listeners": scope, "mode": a.mode, "ca_file": a.file}, a.pem
 			}
 		}
 		if auth != nil {
@@ -75,21 +74,28 @@ func (g *gateway) render(s *snapshot, t *table, proxies Proxies) {
 
 // assemble builds the resources from the parts of the config, and parses only the new parts.
 func (g *gateway) assemble(s *snapshot, d *document, certificates []*certificateEntry, t *table) {
-	for _, c := range certificates {
-		g.Files[c.certFile], g.Files[c.keyFile] = c.certPEM, c.keyPEM
+	files := t.files
+	g.Files = func() map[string][]byte {
+		all := maps.Clone(files)
+		for _, c := range certificates {
+			maps.Copy(all, c.files())
+		}
+		return all
 	}
 	if certificates != nil { // listeners with TLS need one
 		first := certificateEntry{keyPair: certificates[0].keyPair, listener: certificates[0].listener}
 		d.certificates = []*line{first.line()}
+		maps.Copy(files, first.files())
 	}
-	head := s.parts.head(string(d.text()), g.Files)
-	a := newAssembly(head, t.usage[routeCount])
+	head := s.parts.head(string(d.text()), files)
+	a := newAssembly(head, t.usage[routeCount], len(certificates))
 
 	d.certificates = a.addCertificates(s, certificates)
+	d.routes = make([]*line, 0, t.usage[routeCount])
 	orders := regexOrders{}
 	for section, lines := range t.lines {
 		for i := range lines {
-			route := s.parts.route(&lines[i], orders.next(&lines[i], section), g.Files)
+			route := s.parts.route(&lines[i], orders.next(&lines[i], section), files)
 			a.add(route)
 			d.routes = append(d.routes, route.line)
 		}
@@ -108,12 +114,12 @@ type assembly struct {
 	err    error
 }
 
-func newAssembly(head *part, routes int) *assembly {
+func newAssembly(head *part, routes, certificates int) *assembly {
 	a := &assembly{digest: sha256.New()}
 	if head.err == nil {
 		a.Resources = *head.Resources
 	}
-	a.Certificates = map[string]*resourcev1.Certificate{}
+	a.Certificates = make(map[string]*resourcev1.Certificate, certificates)
 	a.Routes = make(map[string]*resourcev1.Route, routes)
 	a.Pools = make(map[string]*resourcev1.Pool, routes)
 	a.Files, a.Texts, a.Secrets = map[string][]byte{}, map[string]*resourcev1.Text{}, model.Secrets{}
@@ -128,8 +134,13 @@ func (a *assembly) add(p *part) {
 		a.err = cmp.Or(a.err, p.err)
 		return
 	}
-	maps.Copy(a.Routes, p.Routes)
-	maps.Copy(a.Pools, p.Pools)
+
+	for _, route := range p.routes {
+		a.Routes[route.name] = route.value
+	}
+	for _, pool := range p.pools {
+		a.Pools[pool.name] = pool.value
+	}
 	maps.Copy(a.Files, p.Files)
 	maps.Copy(a.Texts, p.Texts)
 	maps.Copy(a.Secrets, p.Secrets)

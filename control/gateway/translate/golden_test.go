@@ -66,7 +66,7 @@ func TestGolden(t *testing.T) {
 func describe(r *Result) string {
 	var b strings.Builder
 	for _, g := range r.Gateways {
-		fmt.Fprintf(&b, "%s# ports %v, files %v\n\n", g.Config(), g.Ports, slices.Sorted(maps.Keys(g.Files)))
+		fmt.Fprintf(&b, "%s# ports %v, files %v\n\n", g.Config(), g.Ports, slices.Sorted(maps.Keys(g.Files())))
 	}
 	line := func(title string, conditions []metav1.Condition) {
 		fmt.Fprintln(&b, title)

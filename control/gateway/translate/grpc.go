@@ -77,7 +77,7 @@ func (g *gateway) httpPaths() httpPaths {
 func (p httpPaths) split(m *match, at address, hostHasRegexes bool) []*match {
 	paths := p[at]
 	asRegex := m.isRegex() || m.pathMatch == catchAll && hostHasRegexes
-	if m.calls == nil || paths[m.pathMatch] == nil && (!asRegex || len(paths) == 0) {
+	if paths[m.pathMatch] == nil && (!asRegex || len(paths) == 0) {
 		return []*match{m}
 	}
 

@@ -127,7 +127,7 @@ func newTestNode(t *testing.T, address string) *testNode {
 func encode(t fatalT, g *Gateway) *bundle.Bundle {
 	t.Helper()
 	text := g.Config()
-	parsed, problems := parseWith(string(text), fileIn(g.Files))
+	parsed, problems := parseWith(string(text), fileIn(g.Files()))
 	if parsed == nil || g.Err != nil {
 		t.Fatalf("invalid config: %v, %.3000v\n%.9000s", g.Err, problems, text)
 	}

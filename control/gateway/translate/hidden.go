@@ -122,6 +122,10 @@ type hostKey struct {
 // findHiddenRules sets the warnings of the Gateway's bindings. It analyzes only hosts whose routes
 // have changed.
 func (g *gateway) findHiddenRules(s *snapshot) {
+	if !slices.ContainsFunc(g.bindings, (*binding).needsAnalysis) {
+		return
+	}
+
 	var hosts []address
 	routes := make(map[address][]*binding, len(g.bindings))
 	guards := map[address][]*binding{} // the routes that restrict access on a wildcard or on any host
@@ -135,7 +139,7 @@ func (g *gateway) findHiddenRules(s *snapshot) {
 				hosts = append(hosts, at)
 			}
 			routes[at] = append(routes[at], b)
-			if b.rules.restrictsAccess && (at.host == "" || at.host[0] == '*') {
+			if b.guards(site) {
 				guards[at] = append(guards[at], b)
 			}
 		}
@@ -165,6 +169,17 @@ func (g *gateway) findHiddenRules(s *snapshot) {
 			}
 		}
 	}
+}
+
+// needsAnalysis reports whether a route can cause a finding. Package ingress orders the rules of
+// Ingresses on one host.
+func (b *binding) needsAnalysis() bool {
+	return b.ingress == nil || slices.ContainsFunc(b.sites, b.guards)
+}
+
+// guards reports whether the route restricts access on a site that has a wildcard or no host.
+func (b *binding) guards(s site) bool {
+	return b.rules.restrictsAccess && (s.host == "" || s.host[0] == '*')
 }
 
 // hostFindings analyzes the routes of one host, oldest first, and the guards of less specific hosts.

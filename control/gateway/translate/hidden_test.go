@@ -27,7 +27,7 @@ func TestOnlyChangedHostsAreAnalyzed(t *testing.T) {
 	o := objectsWithWarnings(t)
 	var translator Translator
 	translator.Translate(o)
-	before := maps.Clone(translator.cache)
+	before := maps.Clone(translator.cache.entries)
 
 	i := indexOfRoute(o, "behind-regex")
 	o.HTTPRoutes[i] = o.HTTPRoutes[i].DeepCopy()
@@ -35,7 +35,7 @@ func TestOnlyChangedHostsAreAnalyzed(t *testing.T) {
 	result := translator.Translate(o)
 
 	analyzed := 0
-	for key, entry := range translator.cache {
+	for key, entry := range translator.cache.entries {
 		if _, ofHost := key.(hostKey); ofHost && before[key] != entry {
 			analyzed++
 		}

@@ -152,9 +152,9 @@ func (c *compiler) addIngressRule(rule *IngressRule) {
 		c.services = appendServices(c.services, a.Options)
 
 		m.action = &action{
-			keys: pairs(b.options), regexSize: regexSizes(b.options), fileBytes: totalSize(b.files),
+			keys: actionKeys(b.options), regexSize: regexSizes(b.options), fileBytes: totalSize(b.files),
 		}
-		problems := parseRoute(m.keys(false)+m.action.keys, b.files)
+		problems := parseRoute(m.keys(false)+m.action.keys.Value(), b.files)
 		err = cmp.Or(err, firstError(problems, routePath))
 		warnings = append(warnings, ruleWarnings(problems)...)
 		matches = append(matches, m)
@@ -166,7 +166,7 @@ func (c *compiler) addIngressRule(rule *IngressRule) {
 		m.variants = matches[:last]
 		b.addWarnings(warnings)
 	} else {
-		m.action = &action{keys: pairs(Unavailable(http.StatusInternalServerError))}
+		m.action = &action{keys: actionKeys(Unavailable(http.StatusInternalServerError))}
 		c.services = c.services[:firstService]
 	}
 	m.rule = b.describe(&gatewayv1.HTTPRouteRule{}, c.services[firstService:])
@@ -175,7 +175,7 @@ func (c *compiler) addIngressRule(rule *IngressRule) {
 		variant.specificity, variant.rule, variant.isVariant = m.specificity, m.rule, true
 	}
 
-	if err == nil || checkRoute(m.keys(false)+m.action.keys, nil) == nil {
+	if err == nil || checkRoute(m.keys(false)+m.action.keys.Value(), nil) == nil {
 		c.matches = append(c.matches, m)
 	}
 	b.finish(err)
@@ -350,7 +350,7 @@ func (g *gateway) ingressClientAuth(t *table, p *port) (entries []mapping) {
 	}
 
 	for _, rule := range g.ingress.ClientAuth {
-		maps.Copy(g.Files, rule.files)
+		maps.Copy(t.files, rule.files)
 		for hosts := range slices.Chunk(slices.DeleteFunc(slices.Clone(rule.Hosts), isOmitted),
 			maxHostsPerRoute) {
 			entry := mapping{"mode": "off", "listeners": []string{p.listenerName()}, "hosts": hosts}

@@ -303,10 +303,11 @@ func (g *gateway) addIngressCertificate(s *snapshot, c IngressCertificate) *prob
 		}
 		for hosts := range slices.Chunk(slices.DeleteFunc(l.intersect(c.Hosts), l.shadowed), maxHostsPerRoute) {
 			added := certificate{pair, hosts}
-			if p := g.usage.check(certificateUsage(added), 1, ""); p != nil {
+			cost := certificateUsage(added)
+			if p := g.usage.check(cost, 1, ""); p != nil {
 				return p
 			}
-			g.usage.add(certificateUsage(added))
+			g.usage.add(cost)
 			l.certificates = append(l.certificates, added)
 		}
 	}

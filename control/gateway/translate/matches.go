@@ -6,6 +6,7 @@ import (
 	"regexp"
 	resyntax "regexp/syntax"
 	"strings"
+	"unique"
 
 	"k8s.io/utils/ptr"
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
@@ -48,10 +49,12 @@ const specificityRadix = 32
 
 // action is what a rule does with a request.
 type action struct {
-	keys                 string
-	redirect             *redirect // nil if unset
+	keys                 unique.Handle[string] // interned, because each translation uses them in a map key
+	redirect             *redirect             // nil if unset
 	regexSize, fileBytes int
 }
+
+func actionKeys(options mapping) unique.Handle[string] { return unique.Make(pairs(options)) }
 
 // catchAll is the prefix "/".
 var catchAll = pathMatch{kind: gatewayv1.PathMatchPathPrefix, path: "/"}

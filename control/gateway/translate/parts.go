@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"strings"
+	"unique"
 
 	"github.com/pyserve/pyserve/config/model"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -16,25 +17,42 @@ type line struct{ keys, shared string }
 
 // part is a piece of a config that is parsed on its own. It is immutable, and translations share it.
 type part struct {
-	*model.Resources
+	*model.Resources // without routes and pools
+	// These are not maps, because each translation iterates over them.
+	routes []named[*resourcev1.Route]
+	pools  []named[*resourcev1.Pool]
+
 	err   error
 	line  *line             // nil for the head
 	files map[string][]byte // those that the parser has read
 	sum   [sha256.Size]byte // identifies the resources
 }
 
+type named[V any] struct {
+	name  string
+	value V
+}
+
+func namedValues[V any](m map[string]V) (list []named[V]) {
+	for name, value := range m {
+		list = append(list, named[V]{name, value})
+	}
+	return list
+}
+
 // partKey holds what a part depends on, apart from files.
 type partKey struct {
-	line
-	order uint32 // of a regex route
+	keys   string
+	action unique.Handle[string] // of a route
+	order  uint32                // of a regex route
 }
 
 // partCache keeps the parts of one translation for the next.
-type partCache struct{ previous, current map[partKey]*part }
+type partCache struct{ cache[partKey, part] }
 
-// get returns a cached part, or nil if it is missing or one of its files has changed.
-func (c *partCache) get(key partKey, files map[string][]byte) *part {
-	p := c.previous[key]
+// current returns a cached part, or nil if it is missing or one of its files has changed.
+func (c *partCache) current(key partKey, files map[string][]byte) *part {
+	p := c.get(key)
 	if p == nil {
 		return nil
 	}
@@ -43,7 +61,6 @@ func (c *partCache) get(key partKey, files map[string][]byte) *part {
 			return nil
 		}
 	}
-	c.current[key] = p
 	return p
 }
 
@@ -62,15 +79,19 @@ func (c *partCache) add(key partKey, text string, files map[string][]byte) *part
 		return content, ok
 	})
 	p.Resources, p.err = resources, firstError(problems, "")
+	if p.err == nil {
+		p.routes, p.pools = namedValues(p.Routes), namedValues(p.Pools)
+		p.Routes, p.Pools = nil, nil
+	}
 	digest.Sum(p.sum[:0])
-	c.current[key] = p
+	c.put(key, p)
 	return p
 }
 
 // head parses a config that has no HTTP routes.
 func (c *partCache) head(text string, files map[string][]byte) *part {
-	key := partKey{line: line{keys: text}}
-	if p := c.get(key, files); p != nil {
+	key := partKey{keys: text}
+	if p := c.current(key, files); p != nil {
 		return p
 	}
 	return c.add(key, text, files)
@@ -78,8 +99,8 @@ func (c *partCache) head(text string, files map[string][]byte) *part {
 
 // route parses an HTTP route.
 func (c *partCache) route(r *routeLine, order uint32, files map[string][]byte) *part {
-	key := partKey{r.line, order}
-	if p := c.get(key, files); p != nil {
+	key := partKey{r.keys, r.action.keys, order}
+	if p := c.current(key, files); p != nil {
 		return p
 	}
 
@@ -88,16 +109,14 @@ func (c *partCache) route(r *routeLine, order uint32, files map[string][]byte) *
 		listeners[i] = fmt.Sprintf("{name: %s, port: %d}", port.http, port.number)
 	}
 	text := fmt.Sprintf("server: {port: %d, defaults: %s, listeners: [%s], reverse_proxy: [{%s%s}]}",
-		mainPort, routeDefaults, strings.Join(listeners, ", "), r.keys, r.shared)
+		mainPort, routeDefaults, strings.Join(listeners, ", "), r.keys, r.action.keys.Value())
 	p := c.add(key, text, files)
-	p.line = new(r.line)
+	p.line = &line{r.keys, r.action.keys.Value()}
 	if p.err == nil {
-		for _, route := range p.Routes {
-			route.Order = order
+		for _, route := range p.routes {
+			route.value.Order = order
 		}
-		p.Resources = &model.Resources{
-			Routes: p.Routes, Pools: p.Pools, Files: p.Files, Texts: p.Texts, Secrets: p.Secrets,
-		}
+		p.Resources = &model.Resources{Files: p.Files, Texts: p.Texts, Secrets: p.Secrets}
 	}
 	return p
 }

@@ -15,6 +15,7 @@ type route struct {
 	parentRefs  []gatewayv1.ParentReference
 	hostnames   []gatewayv1.Hostname
 	ingress     *IngressRoute // nil for Gateway API objects
+	position    int           // among the routes of Ingresses, which share the name of their Ingress
 	attachments []*attachment
 }
 
@@ -45,7 +46,7 @@ type site struct {
 
 // routesOf returns all routes in order of precedence.
 func routesOf(objects *Objects) []*route {
-	all := make([]*route, 0, len(objects.HTTPRoutes))
+	all := make([]*route, 0, len(objects.HTTPRoutes)+len(objects.IngressRoutes))
 	for _, r := range objects.HTTPRoutes {
 		all = append(all, &route{Object: r, kind: kindHTTPRoute, parentRefs: r.Spec.ParentRefs, hostnames: r.Spec.Hostnames})
 	}
@@ -58,17 +59,13 @@ func routesOf(objects *Objects) []*route {
 	for _, r := range objects.TCPRoutes {
 		all = append(all, &route{Object: r, kind: kindTCPRoute, parentRefs: r.Spec.ParentRefs})
 	}
-	first := len(all)
-	for _, r := range objects.IngressRoutes {
+	for i, r := range objects.IngressRoutes {
 		all = append(all, &route{
 			Object: r.HTTPRoute, kind: kindHTTPRoute, parentRefs: r.Spec.ParentRefs, hostnames: r.Spec.Hostnames, ingress: r,
+			position: i + 1,
 		})
 	}
-	// The routes of one Ingress share its name, and keep their order.
-	position := make(map[*route]int, len(all)-first)
-	for i, r := range all[first:] {
-		position[r] = i + 1
-	}
+
 	slices.SortFunc(all, func(a, b *route) int {
 		if a.yields() && !b.yields() {
 			return 1
@@ -78,7 +75,7 @@ func routesOf(objects *Objects) []*route {
 		if order := compareAge(a.Object, b.Object); order != 0 {
 			return order
 		}
-		return cmp.Or(cmp.Compare(position[a], position[b]), cmp.Compare(a.kind, b.kind))
+		return cmp.Or(cmp.Compare(a.position, b.position), cmp.Compare(a.kind, b.kind))
 	})
 	return all
 }

@@ -150,7 +150,10 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 	firstService := len(c.services)
 	err := b.translate(rule, name)
 	pools := len(rule.BackendRefs) + len(rule.Filters) // each backend or mirror may get a copy
-	serve := &action{pairs(b.options), b.redirect, regexSizes(b.options), (totalSize(b.files) + b.policyBytes) * pools}
+	serve := &action{
+		keys: actionKeys(b.options), redirect: b.redirect,
+		regexSize: regexSizes(b.options), fileBytes: (totalSize(b.files) + b.policyBytes) * pools,
+	}
 	info := b.describe(rule, c.services[firstService:])
 	var matches []*match
 	var warnings []string
@@ -162,7 +165,7 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 		}
 		if err == nil && !b.unavailable {
 			redirect := serve.redirect.keys(&port{number: 65535, secure: true})
-			problems := parseRoute(m.keys(false)+serve.keys+redirect, b.files)
+			problems := parseRoute(m.keys(false)+serve.keys.Value()+redirect, b.files)
 			err = firstError(problems, routePath)
 			warnings = append(warnings, ruleWarnings(problems)...)
 		}
@@ -175,9 +178,9 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 		matches = append(matches, m)
 	}
 	if err != nil || b.unavailable {
-		fail := &action{keys: pairs(Unavailable(c.errorStatus()))}
+		fail := &action{keys: actionKeys(Unavailable(c.errorStatus()))}
 		b.files, matches = nil, slices.DeleteFunc(matches, func(m *match) bool {
-			matchErr := checkRoute(m.keys(false)+fail.keys, nil)
+			matchErr := checkRoute(m.keys(false)+fail.keys.Value(), nil)
 			m.action, err = fail, cmp.Or(err, matchErr)
 			return matchErr != nil
 		})

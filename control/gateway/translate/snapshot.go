@@ -80,11 +80,11 @@ func compareAge[T Object](a, b T) int {
 type snapshot struct {
 	// index has one entry per Service, Secret, ConfigMap and Namespace. ReferenceGrants are listed under their
 	// namespace and an empty name, and BackendTLSPolicies under the name of their Service, in order of precedence.
-	index           map[objectKey][]Object
-	lookup          func(kind, namespace, name string) metav1.Object // nil if index is complete
-	parts           partCache
-	previous, cache map[any]*cacheEntry
-	computing       *cacheEntry
+	index     map[objectKey][]Object
+	lookup    func(kind, namespace, name string) metav1.Object // nil if index is complete
+	parts     *partCache
+	cache     *cache[any, cacheEntry]
+	computing *cacheEntry
 }
 
 type cacheEntry struct {
@@ -99,11 +99,10 @@ type dependency struct {
 
 func newSnapshot(objects *Objects, last *Translator) *snapshot {
 	s := &snapshot{
-		index:    make(map[objectKey][]Object, len(last.cache)),
-		lookup:   objects.Lookup,
-		parts:    partCache{last.parts, make(map[partKey]*part, len(last.parts))},
-		previous: last.cache,
-		cache:    make(map[any]*cacheEntry, len(last.cache)),
+		index:  map[objectKey][]Object{},
+		lookup: objects.Lookup,
+		parts:  &last.parts,
+		cache:  &last.cache,
 	}
 	if s.lookup == nil {
 		addAll(s, objects.Namespaces)
@@ -133,17 +132,30 @@ func addAll[T Object](s *snapshot, objects []T) {
 func (s *snapshot) add(key objectKey, o Object) { s.index[key] = append(s.index[key], o) }
 
 func (s *snapshot) list(key objectKey) []Object {
-	objects, known := s.index[key]
-	if !known && s.lookup != nil && slices.Contains(coreKinds, key.kind) {
-		if o, exists := s.lookup(key.kind, key.namespace, key.name).(Object); exists {
-			objects = []Object{o}
-		}
-		s.index[key] = objects
+	objects := s.index[key]
+	if o := s.lookUp(key); o != nil {
+		objects = []Object{o}
 	}
 	if s.computing != nil {
 		s.computing.dependencies = append(s.computing.dependencies, dependency{key, objects})
 	}
 	return objects
+}
+
+// lookUp returns an object that is not in the index, or nil.
+func (s *snapshot) lookUp(key objectKey) (o Object) {
+	if s.lookup != nil && slices.Contains(coreKinds, key.kind) {
+		o, _ = s.lookup(key.kind, key.namespace, key.name).(Object)
+	}
+	return o
+}
+
+// hasChanged reports whether a lookup has a different result now.
+func (s *snapshot) hasChanged(d dependency) bool {
+	if o := s.lookUp(d.key); o != nil {
+		return len(d.objects) != 1 || d.objects[0] != o
+	}
+	return !slices.Equal(s.index[d.key], d.objects)
 }
 
 // get returns the object with the given key, or nil.
@@ -157,21 +169,19 @@ func get[T Object](s *snapshot, key objectKey) (object T) {
 // memoize returns the result of compute, which may depend only on key and on lookups in s. The result is reused while
 // those lookups return the same objects.
 func memoize[V any](s *snapshot, key any, compute func() V) V {
-	entry := s.cache[key]
-	if entry == nil {
-		entry = s.previous[key]
-	}
-	changed := func(d dependency) bool { return !slices.Equal(s.list(d.key), d.objects) }
-	if entry == nil || slices.ContainsFunc(entry.dependencies, changed) {
-		outer := s.computing
+	outer := s.computing
+	entry := s.cache.get(key)
+	if entry == nil || slices.ContainsFunc(entry.dependencies, s.hasChanged) {
 		entry = new(cacheEntry)
 		s.computing = entry
 		entry.value = compute()
-		if s.computing = outer; outer != nil {
-			outer.dependencies = append(outer.dependencies, entry.dependencies...)
-		}
+		s.computing = outer
+		s.cache.put(key, entry)
 	}
-	s.cache[key] = entry
+
+	if outer != nil {
+		outer.dependencies = append(outer.dependencies, entry.dependencies...)
+	}
 	return entry.value.(V)
 }
 

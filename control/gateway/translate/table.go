@@ -45,7 +45,8 @@ const (
 
 // routeLine is an HTTP route in the config.
 type routeLine struct {
-	line
+	keys    string // precede the action's keys
+	action  *action
 	ports   []*port
 	hosts   []string // the empty host stands for all
 	isRegex bool
@@ -75,7 +76,10 @@ type change struct {
 // until they fit, so that the largest namespaces lose their newest routes.
 func (g *gateway) placeRoutes() *table {
 	regexHosts := map[address]bool{}
+	var matches, slots int
 	for _, b := range g.bindings {
+		matches += len(b.reported().matches)
+		slots += len(b.reported().matches) * len(b.sites)
 		if slices.ContainsFunc(b.reported().matches, func(m *match) bool { return m.kind == gatewayv1.PathMatchRegularExpression }) {
 			for _, s := range b.sites {
 				regexHosts[address{s.listener.port, s.host}] = true
@@ -86,12 +90,8 @@ func (g *gateway) placeRoutes() *table {
 	const maxDivisor = 64
 	closed := closedHosts{}
 	for divisor := 1; ; {
-		n := len(g.bindings)
-		t := &table{
-			files: map[string][]byte{}, terminated: map[*listener][]string{}, slots: make(map[slot][]*match, n),
-			regexHosts: regexHosts, names: make(map[string]int, n), services: make(map[string]bool, n), byNamespace: map[string]*usage{},
-			httpPaths: httpPaths,
-		}
+		t := newTable(matches, slots)
+		t.regexHosts, t.httpPaths = regexHosts, httpPaths
 		fits := true
 		for _, b := range g.bindings {
 			if b.overLimit = closed.check(b); b.overLimit == nil {
@@ -108,6 +108,22 @@ func (g *gateway) placeRoutes() *table {
 			return t
 		}
 	}
+}
+
+// newTable returns an empty table with room for the expected numbers of matches and slots.
+func newTable(matches, slots int) *table {
+	limit := limits[routeCount].max
+	matches = min(matches, limit)
+	t := &table{
+		files:       map[string][]byte{},
+		terminated:  map[*listener][]string{},
+		slots:       make(map[slot][]*match, min(slots, limit)),
+		names:       make(map[string]int, matches),
+		services:    map[string]bool{},
+		byNamespace: map[string]*usage{},
+	}
+	t.lines[httpSection] = make([]routeLine, 0, matches)
+	return t
 }
 
 // add adds a route unless it exceeds a limit. It returns false if the route is within its namespace's share, but the
@@ -207,9 +223,13 @@ func (t *table) addMatch(m *match, sites []site) {
 		t.addVariants(m, sites)
 	}
 
-	var variants []variant
+	variants := make([]variant, 0, 2) // usually for HTTP and HTTPS
 	for _, s := range sites {
 		at := address{s.listener.port, s.host}
+		if m.calls == nil {
+			variants = t.claimVariant(variants, m, at)
+			continue
+		}
 		for _, m := range t.httpPaths.split(m, at, t.regexHosts[at]) {
 			variants = t.claimVariant(variants, m, at)
 		}
@@ -254,9 +274,9 @@ func (t *table) claimVariant(variants []variant, m *match, at address) []variant
 
 func (t *table) addVariant(m *match, v *variant) {
 	const maxNameBytes, catchAllSize = 128, 4
-	listeners := make([]string, len(v.ports))
-	for i, p := range v.ports {
-		listeners[i] = p.http
+	listeners := make([]string, 0, 2)
+	for _, p := range v.ports {
+		listeners = append(listeners, p.http)
 	}
 	hosts, order, section := "", "", httpSection
 	if !v.anyHost {
@@ -281,9 +301,9 @@ func (t *table) addVariant(m *match, v *variant) {
 	keys := "name: " + strconv.Quote(t.uniqueName(m.name, maxNameBytes)) +
 		", listeners: [" + strings.Join(listeners, ", ") + "]" + hosts +
 		m.keys(v.asRegex) + order + v.redirect
-	added := routeLine{line{keys, m.action.keys}, v.ports, v.hosts, v.asRegex || m.isRegex(), m.rank}
+	added := routeLine{keys, m.action, v.ports, v.hosts, v.asRegex || m.isRegex(), m.rank}
 	t.lines[section] = append(t.lines[section], added)
-	t.pending.cost[routeBytes] += len(keys) + len(m.action.keys)
+	t.pending.cost[routeBytes] += len(keys) + len(m.action.keys.Value())
 	t.pending.cost[routeCount]++
 	t.pending.cost[regexInstructions] += m.regexSize + m.action.regexSize
 	t.pending.cost[fileBytes] += m.action.fileBytes
@@ -355,9 +375,14 @@ func (t *table) addTCPRoute(name string, p *port, hosts []string, keys string) {
 }
 
 // listenerName returns the port's name in the config. Without HTTP, that is the name of its route without sni.
-func (p *port) listenerName() string { return cmp.Or(p.http, "tcp-"+flow(p.number)) }
+func (p *port) listenerName() string {
+	if p.http != "" {
+		return p.http
+	}
+	return "tcp-" + flow(p.number)
+}
 
-var notFound = &action{keys: pairs(mapping{"respond": mapping{"status": http.StatusNotFound}})}
+var notFound = &action{keys: actionKeys(mapping{"respond": mapping{"status": http.StatusNotFound}})}
 
 // isolateListeners adds the routes that reject what no route of a listener matches. Nodes would otherwise try the
 // routes of less specific listeners.

@@ -45,7 +45,8 @@ type Objects struct {
 	ConfigMaps         []*corev1.ConfigMap
 
 	// Lookup, if set, replaces Namespaces, Services, Secrets and ConfigMaps. It returns nil for a missing
-	// object. Each translation calls it for every object that the result depends on.
+	// object. Each translation calls it for every object that the result depends on, possibly several
+	// times, and must get the same result each time.
 	Lookup func(kind, namespace, name string) metav1.Object
 
 	// ParameterErrors has a message for each GatewayClass or Gateway whose parametersRef is invalid. The key of a
@@ -88,9 +89,10 @@ type Gateway struct {
 	Err       error
 	// Config generates the equivalent config file, for config.Parse with config.AllowEmpty.
 	Config func() []byte
-	Files  map[string][]byte // the files that Config references, by name
-	Digest string            // identifies Resources
-	Ports  []int32           // the TCP ports to expose, sorted; the nodes listen on the same numbers
+	// Files returns the files that Config references, by name.
+	Files  func() map[string][]byte
+	Digest string  // identifies Resources
+	Ports  []int32 // the TCP ports to expose, sorted; the nodes listen on the same numbers
 }
 
 // State is the observed state of a Gateway's nodes.
@@ -113,8 +115,8 @@ type Object interface {
 // A Translator translates snapshots, and caches work between them. The zero value is ready to use. It is not safe
 // for concurrent use.
 type Translator struct {
-	cache map[any]*cacheEntry
-	parts map[partKey]*part
+	cache cache[any, cacheEntry]
+	parts partCache
 }
 
 // Translate translates a snapshot.
@@ -153,7 +155,8 @@ func (t *Translator) Translate(objects *Objects) *Result {
 			r.addIngressProblem(nameOf(route), p)
 		}
 	}
-	t.cache, t.parts = s.cache, s.parts.current
+	t.cache.sweep()
+	t.parts.sweep()
 	return r
 }
 

@@ -15,7 +15,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime/debug"
 	"strings"
 	"sync"
 	"syscall"
@@ -180,8 +179,9 @@ func (o *flags) run(ctx context.Context, options controller.Options) error {
 		os.Setenv(name, cmp.Or(os.Getenv(name), "5"))
 	}
 
-	if os.Getenv("GOGC") == "" { // most of the heap is long-lived, and the default would double it
-		debug.SetGCPercent(50)
+	if os.Getenv("GOGC") == "" {
+		stop := tuneGC(ctx)
+		defer stop()
 	}
 
 	listener, err := net.Listen("tcp", o.listen)
