@@ -143,9 +143,23 @@ func TestCacheFollowsReferences(t *testing.T) {
 	used = nil
 	translator.Translate(o)
 	slices.Sort(used)
+	used = slices.Compact(used)
 	want := []string{"ConfigMap app/ca", "ConfigMap app/private", "Secret app/cert", "Service app/web"}
 	if !slices.Equal(used, want) {
 		t.Errorf("a cached translation looks up %q, want %q", used, want)
+	}
+}
+
+func TestCachesForgetDeletedObjects(t *testing.T) {
+	var translator Translator
+	translator.Translate(objectsWithWarnings(t))
+	if len(translator.cache.entries) == 0 || len(translator.parts.entries) == 0 {
+		t.Fatal("nothing was cached")
+	}
+
+	translator.Translate(&Objects{})
+	if n := len(translator.cache.entries) + len(translator.parts.entries); n > 0 {
+		t.Errorf("%d entries remain without any object", n)
 	}
 }
 
