@@ -35,7 +35,7 @@ func (c *Control) Observe(ctx context.Context) {
 	poller.Go(func() { c.Traffic.Run(ctx) })
 	for ctx.Err() == nil {
 		changed, began := c.store.Changed(), time.Now()
-		if c.options.Managed != nil { // changes are frequent, and a check would delay each
+		if c.options.Managed != nil { // only periodic checks: changes are frequent, and a check delays each
 			changed = nil
 		}
 		if c.Leadership.IsFollower() {

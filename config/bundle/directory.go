@@ -29,6 +29,9 @@ const (
 type Directory struct {
 	path string
 	fs   fsOps
+	// largeBytes is the size from which a bundle gets its checksum in Commit. Hashing it takes longer
+	// than compiling a small change, and would delay serving it.
+	largeBytes int64
 }
 
 // OpenDirectory creates the directory with mode 0700 if necessary, and removes leftover temporary files.
@@ -47,18 +50,17 @@ func openDirectory(path string, disk fsOps) (*Directory, error) {
 	for _, file := range left {
 		disk.remove(file) // best effort: a node must start even from a read-only disk
 	}
-	return &Directory{path, disk}, nil
+	return &Directory{path: path, fs: disk, largeBytes: 1 << 20}, nil
 }
 
 // Staged is a bundle and its trial mark, written to disk but not yet current. Committing it needs no additional
-// disk space. The caller must call Commit or Discard.
+// disk space, except one block for a large bundle on a copy-on-write file system. The caller must call
+// Commit or Discard.
 type Staged struct {
 	directory    *Directory
 	bundle, mark string // temporary files; empty once renamed
 
-	// The bundle's trailer is blank until Commit. Hashing a large bundle takes longer than compiling a
-	// small change, and would delay serving it.
-	file    file // nil once closed
+	file    file // the bundle's file while its trailer is blank, or nil
 	head    []byte
 	content *Bundle
 }
@@ -93,11 +95,15 @@ func (s *Staged) writeBundle() (err error) {
 	}
 	s.bundle = s.file.Name()
 
-	if _, err := writeContent(s.file, s.head, s.content); err != nil {
+	size, err := writeContent(s.file, s.head, s.content)
+	if err != nil {
 		return err
 	}
 	if _, err := s.file.Write(make([]byte, sha256.Size)); err != nil {
 		return err
+	}
+	if size < s.directory.largeBytes {
+		return s.writeTrailer()
 	}
 	return s.file.Sync()
 }
@@ -141,8 +147,10 @@ const (
 // Commit makes the staged bundle current. After an error, either the old or the new bundle is current.
 func (s *Staged) Commit(fallback Fallback) error {
 	defer s.Discard()
-	if err := s.writeTrailer(); err != nil {
-		return fmt.Errorf("cannot complete new bundle: %w", err)
+	if s.file != nil {
+		if err := s.writeTrailer(); err != nil {
+			return fmt.Errorf("cannot complete new bundle: %w", err)
+		}
 	}
 
 	switch {

@@ -21,6 +21,7 @@ type past struct {
 	proven  bool
 	// linkless simulates a file system without hard links.
 	linkless bool
+	large    bool // the bundle counts as large
 }
 
 const newRevision = 9
@@ -36,32 +37,35 @@ func pasts() []past {
 		}
 	}
 	all := []past{
-		{"the first bundle", saved(), 0, 0, false, false},
-		{"the second bundle, after a short trial", saved(1), 1, 0, false, false},
-		{"after one that proven", saved(1, 2), 2, 1, true, false},
+		{"the first bundle", saved(), 0, 0, false, false, false},
+		{"the second bundle, after a short trial", saved(1), 1, 0, false, false, false},
+		{"after one that proven", saved(1, 2), 2, 1, true, false, false},
 		{"after one that is still on trial", func(t *testing.T, d *Directory, path string) {
 			saved(1, 2)(t, d, path)
 			if err := d.SaveTrial(Trial{&fleetv1.Release{Revision: 2}, 1}); err != nil {
 				t.Fatal(err)
 			}
-		}, 2, 1, false, false},
+		}, 2, 1, false, false, false},
 		{"over one that is damaged", func(t *testing.T, d *Directory, path string) {
 			saved(1, 2)(t, d, path)
 			flip(t, filepath.Join(path, currentFile))
-		}, 1, 0, false, false},
+		}, 1, 0, false, false, false},
 		{"after a crash between the two renames", func(t *testing.T, d *Directory, path string) {
 			saved(1, 2)(t, d, path)
 			if err := errors.Join(os.Remove(filepath.Join(path, previousFile)),
 				os.Link(filepath.Join(path, currentFile), filepath.Join(path, previousFile))); err != nil {
 				t.Fatal(err)
 			}
-		}, 2, 2, true, false},
+		}, 2, 2, true, false, false},
 	}
 	for _, p := range all {
 		p.name, p.linkless = p.name+", without hard links", true
 		all = append(all, p)
 	}
-	return all
+
+	large := all[2]
+	large.name, large.large = "a large bundle", true
+	return append(all, large)
 }
 
 func flip(t *testing.T, path string) {
@@ -107,6 +111,9 @@ func (p past) open(t *testing.T, f *faultyDisk) (*Directory, string) {
 	f.linkless = p.linkless
 	if d, err = openDirectory(path, f.disk()); err != nil {
 		t.Fatal(err)
+	}
+	if p.large {
+		d.largeBytes = 0
 	}
 	return d, path
 }

@@ -98,6 +98,7 @@ func TestStoredBundleLoadsAtAnySize(t *testing.T) {
 		t.Fatal(err)
 	}
 	sizes := rapid.SampledFrom([]int{0, 127, 128, 16383, 16384, pieceBytes - 1, 2 * pieceBytes})
+	d.largeBytes = 2 * pieceBytes
 	rapid.Check(t, func(t *rapid.T) {
 		want := made(t, []Resource{
 			{Key{model.KindPool, strings.Repeat("n", sizes.Draw(t, "name"))}, nil},

@@ -78,6 +78,10 @@ func (a *Agent) serve(c *candidate) bool {
 	a.setServed(c.release, c.bundle)
 	if c.staged != nil {
 		a.save(c.staged, c.release, c.bundle, previousPassed)
+		if u := a.disk.unsaved; u != nil && c.rollback {
+			c.stageErr = u.reason
+			a.saveRollback(c, replaced)
+		}
 	} else {
 		a.saveRollback(c, replaced)
 	}

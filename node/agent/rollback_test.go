@@ -110,6 +110,30 @@ func TestRollbackWithAFullDisk(t *testing.T) {
 	}
 }
 
+func TestRollbackThatCannotBeCommittedSurvivesARestart(t *testing.T) {
+	t.Parallel()
+	s := newFakeControl(t)
+	r, w := onTrial(t, s)
+	good := bundleOf(t, "/1")
+	offered := s.sign(1, 3, good)
+	checkPrepared(t, w.offerRollback(t, 3, offered, good), 3)
+
+	r.fillDisk()
+	staged, _ := filepath.Glob(filepath.Join(r.dir, bundlesDir, "*.tmp")) // the pattern is valid
+	for _, file := range staged {
+		if err := os.Remove(file); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.commit(t, 3)
+	w.status(t, "the rollback", func(m *fleetv1.Status) bool { return sameRelease(m.GetApplied(), offered) })
+
+	r.stop()
+	if got := boot(t, s, r.dir).revision(); got != 1 {
+		t.Errorf("revision after a restart = %d, want 1", got)
+	}
+}
+
 func TestFullDiskRefusesAllButRollbacks(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)

@@ -81,7 +81,8 @@ func machineMemory(system fs.FS) int64 {
 
 // TuneGC keeps the process's memory use close to the budgeted amount until ctx is done. By default, Go lets
 // garbage grow to the size of the live heap, and an idle process retains that garbage for minutes.
-// offered signals the arrival of a config, which a collection should not delay.
+// offered signals the arrival of a bundle. A small change is served within one interval, and a
+// collection should not delay it.
 func TuneGC(ctx context.Context, b *budget.Budget, offered <-chan struct{}) {
 	const interval, trimAbove = 250 * time.Millisecond, 32 << 20
 	ticker := time.NewTicker(interval)
