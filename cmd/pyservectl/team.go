@@ -22,6 +22,7 @@ import (
 var teamCommands = []string{
 	"apply", "plan", "diff", "rollback", "history", "get config", "get routes", "get backends", "get services", "events",
 	"purge", "service add", "service remove", "service replace", "status", "why", "get failures",
+	"rollout abort", "rollout promote", "rollout resume",
 	"maintenance", "maintenance end", "test",
 }
 
