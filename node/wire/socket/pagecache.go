@@ -5,6 +5,7 @@ type CacheState uint8
 
 const (
 	CacheUnknown CacheState = iota
+	CacheProbed             // the transfer's previous range was in the page cache
 	CacheHot                // reading the file will not block
 	CacheCold               // reading the file may block
 )

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxSendFile is the maximum number of bytes per sendfile call. Only the first and last bytes of a range are
+// maxSendFile is the maximum number of bytes per sendfile call. Only the ends of the ranges are
 // checked against the page cache, so this limit bounds the stall if the bytes in between are not cached.
 const maxSendFile = 1 << 20
 
@@ -37,16 +37,13 @@ var fileTransfers = sync.Pool{New: func() any {
 // bytes written. It does not change f's position. The error is io.EOF at the end of the file, or
 // [errors.ErrUnsupported] if only head was written and the file must be copied instead.
 //
-// If the data is in the page cache, the call bypasses the Go scheduler, like the other socket calls. If *cache
-// is CacheUnknown, SendFile probes the page cache. After a miss it sets *cache to CacheCold, because the probe
-// itself may have loaded the probed pages.
+// If the data is in the page cache, the call bypasses the Go scheduler, like the other socket calls. *cache
+// starts as CacheUnknown or CacheHot, and is shared by the calls that send consecutive ranges.
 func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, cache *CacheState) (int64, error) {
 	t := fileTransfers.Get().(*fileTransfer)
 	defer fileTransfers.Put(t)
 	t.head, t.file, t.offset, t.limit = head, int(f.Fd()), offset, min(limit, maxSendFile)
-	if *cache == CacheUnknown && !(isCached(t.file, offset) && isCached(t.file, offset+t.limit-1)) {
-		*cache = CacheCold
-	}
+	*cache = probe(*cache, t.file, offset, offset+t.limit-1)
 	t.hot = *cache != CacheCold
 	err := c.writeFunc(t.callback)
 	runtime.KeepAlive(f)
@@ -83,6 +80,23 @@ func (t *fileTransfer) try(fd uintptr) (done bool) {
 		t.errno, _ = err.(syscall.Errno)
 	}
 	return t.errno != unix.EAGAIN
+}
+
+// probe returns the state of a transfer whose next range is from first to last, inclusive. A miss is
+// final, because the probe itself may have loaded the probed pages.
+func probe(state CacheState, file int, first, last int64) CacheState {
+	if state == CacheHot || state == CacheCold {
+		return state
+	}
+
+	// A later range starts within the previous range or directly after it, so one probe suffices.
+	if state == CacheUnknown && !isCached(file, first) {
+		return CacheCold
+	}
+	if !isCached(file, last) {
+		return CacheCold
+	}
+	return CacheProbed
 }
 
 // isCached reports whether the byte at offset can be read without waiting for the disk. It returns false if the file

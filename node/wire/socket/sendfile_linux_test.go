@@ -65,3 +65,38 @@ func TestSendFileRemembersCacheMiss(t *testing.T) {
 		t.Errorf("SendFile = %d, %v with state %d, want 5 and CacheCold", n, err, cache)
 	}
 }
+
+// Offsets beyond the end of the file stand for pages that are not cached.
+func TestProbe(t *testing.T) {
+	f, err := os.CreateTemp(t.TempDir(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	f.WriteString("short")
+
+	const cached, missing = 0, 100
+	file := int(f.Fd())
+	hit := CacheProbed
+	if !isCached(file, cached) { // the file system lacks RWF_NOWAIT
+		hit = CacheCold
+	}
+
+	for _, c := range []struct {
+		state       CacheState
+		first, last int64
+		want        CacheState
+	}{
+		{CacheUnknown, cached, cached, hit},
+		{CacheUnknown, missing, cached, CacheCold},
+		{CacheUnknown, cached, missing, CacheCold},
+		{CacheProbed, missing, cached, hit}, // the first byte is not probed
+		{CacheProbed, cached, missing, CacheCold},
+		{CacheCold, cached, cached, CacheCold},
+		{CacheHot, missing, missing, CacheHot},
+	} {
+		if got := probe(c.state, file, c.first, c.last); got != c.want {
+			t.Errorf("probe(state %d, %d, %d) = %d, want %d", c.state, c.first, c.last, got, c.want)
+		}
+	}
+}
