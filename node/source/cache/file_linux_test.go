@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/node/budget"
 )
 
@@ -79,7 +80,7 @@ func TestFileLimits(t *testing.T) {
 }
 
 func TestIdleBodyGivesUpItsFile(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := newTestStore()
 		s.files.maxOpen = 2
 		done := make(chan struct{})

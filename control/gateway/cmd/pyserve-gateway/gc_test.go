@@ -3,7 +3,8 @@ package main
 import (
 	"context"
 	"testing"
-	"testing/synctest"
+
+	"github.com/pyserve/pyserve/cluster/testenv"
 )
 
 func TestCollectsOnlyInPauses(t *testing.T) {
@@ -18,7 +19,7 @@ func TestCollectsOnlyInPauses(t *testing.T) {
 		{"room for another change", 80 * mib, 19 * mib, 0, 0},
 		{"small heap", 8 * mib, 4 * mib, 0, 0},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			heap := heapSizes{live: test.live, current: test.live + test.garbage}
 			read := func() heapSizes {
 				heap.allocated += test.perInterval
