@@ -102,7 +102,7 @@ type Options struct {
 	// FreeBind allows an address that no interface has yet, on Linux. Connections arrive once it is assigned.
 	FreeBind bool
 
-	shards int // set by tests; zero derives it from GOMAXPROCS
+	shards int // set by tests; zero means defaultShards
 }
 
 func (o *Options) validate() error {

@@ -11,6 +11,9 @@ const (
 	coresPerShard = 2
 	// maxShards bounds a listener's descriptors, since each shard's idle workers hold some.
 	maxShards = 16
+	// descriptorsPerShard is the open file limit that each shard requires. Under a lower limit, the
+	// shards would exceed the reserve of DefaultMaxConnections, and backend dials would fail.
+	descriptorsPerShard = 1024
 	// blockSize is the number of consecutive descriptors that belong to one shard. Linux assigns the
 	// lowest free descriptor, so a lightly loaded node uses few shards.
 	blockSize = 8
@@ -23,7 +26,9 @@ type shard struct {
 }
 
 func defaultShards() int {
-	return min((runtime.GOMAXPROCS(0)+coresPerShard-1)/coresPerShard, maxShards)
+	byCores := (runtime.GOMAXPROCS(0) + coresPerShard - 1) / coresPerShard
+	byDescriptors := max(1, MaxOpenFiles()/descriptorsPerShard)
+	return min(byCores, byDescriptors, maxShards)
 }
 
 func (l *Listener) createShards(n int) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
@@ -20,12 +21,10 @@ func newShardedListener(t *testing.T, o Options) *Listener {
 	t.Helper()
 	before := runtime.GOMAXPROCS(32)
 	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
+	o.shards = maxShards // whatever the open file limit is
 	l, err := Bind(t.Context(), "127.0.0.1:0", o)
 	if err != nil {
 		t.Fatal(err)
-	}
-	if len(l.shards) != 16 {
-		t.Fatalf("%d shards, want 16", len(l.shards))
 	}
 	return l
 }
@@ -39,6 +38,40 @@ func queueClients(t *testing.T, l *Listener, n int, first string) []net.Conn {
 		io.WriteString(clients[i], first)
 	}
 	return clients
+}
+
+func TestShardsFollowCoresAndOpenFileLimit(t *testing.T) {
+	var original syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &original); err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Setrlimit(syscall.RLIMIT_NOFILE, &original)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+
+	for _, c := range []struct {
+		cores int
+		files uint64
+		want  int
+	}{
+		{cores: 32, files: 600, want: 1},
+		{cores: 32, files: 1024, want: 1},
+		{cores: 32, files: 4096, want: 4},
+		{cores: 3, files: 4096, want: 2},
+		{cores: 32, files: 16384, want: 16},
+		{cores: 64, files: 32768, want: 16},
+	} {
+		if c.files > original.Max {
+			continue
+		}
+		limit := syscall.Rlimit{Cur: c.files, Max: original.Max}
+		if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+			t.Fatal(err)
+		}
+		runtime.GOMAXPROCS(c.cores)
+		if got := (Options{}).withDefaults().shards; got != c.want {
+			t.Errorf("%d cores, %d open files: %d shards, want %d", c.cores, c.files, got, c.want)
+		}
+	}
 }
 
 func TestEveryShardParksAndResumes(t *testing.T) {
