@@ -11,7 +11,7 @@ import (
 // [Control.Fleet], and operators can only read.
 //
 // A managed control node has no peers and is not a gossip member. Nodes may reach it through a relay, so it advertises
-// no address. It supersedes any epoch that a node serves.
+// no address. It stores no revision for its next start, and supersedes any epoch that a node serves.
 type Managed struct {
 	// Refusal is the error message for calls that are not read-only.
 	Refusal string

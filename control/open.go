@@ -40,7 +40,7 @@ func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID st
 		Dir: storeDir(o), Name: o.Name, Key: c.openIdentity, Logger: o.Logger, Now: o.Now, Lock: lock,
 		Network: c.storeNetwork(), Server: serverID, RaftTimeout: o.Replication.Timeout,
 		ForceSingle: o.Replication.ForceSingle, OnDiskHang: o.Replication.OnDiskHang,
-		OnBroken: o.Replication.OnBroken, BeforeWrite: o.beforeWrite,
+		OnBroken: o.Replication.OnBroken, BeforeWrite: o.beforeWrite, Volatile: o.Managed != nil,
 	}
 	if o.Replication.Peers != nil {
 		so.Forward = func(ctx context.Context, leader store.Server, command []byte) error {

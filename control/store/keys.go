@@ -262,6 +262,10 @@ func (r *Replica) Reseal(ctx context.Context) (done bool, err error) {
 	if !r.HasAppliedLog() {
 		return false, nil
 	}
+	if r.options.Volatile {
+		return true, nil
+	}
+
 	clean, err := r.isResealed()
 	if err == nil && !clean {
 		if err = r.replaceOldEntries(ctx); err == nil {

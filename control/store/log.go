@@ -83,7 +83,7 @@ func createLog(path, name, admitted string, snapshots raft.SnapshotStore) error 
 	return errors.Join(datafile.SyncDirectory(dir), datafile.SyncDirectory(filepath.Dir(dir)))
 }
 
-func bootstrap(log *raftboltdb.BoltStore, server string, snapshots raft.SnapshotStore) error {
+func bootstrap(log disk, server string, snapshots raft.SnapshotStore) error {
 	if err := log.Set(serverKey, []byte(server)); err != nil {
 		return err
 	}

@@ -56,6 +56,10 @@ func (r *Replica) load() (members []raft.Server, err error) {
 		return nil, err
 	}
 	r.machine = newMachine(seal, o.Dir)
+	if o.Volatile {
+		return r.loadVolatile()
+	}
+
 	r.snapshots, err = raft.NewFileSnapshotStoreWithLogger(o.Dir, keptSnapshots, &raftLogger{to: o.Logger})
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s is not writable: %w", o.Dir, err)

@@ -69,6 +69,8 @@ type Options struct {
 	Lock *Lock
 	// Network connects to other control nodes. If nil, the store cannot be replicated.
 	Network *Network
+	// Volatile keeps no log and no snapshots, so the state ends with Close. Network must be nil.
+	Volatile bool
 	// RaftTimeout is raft's heartbeat, election and lease timeout with several control nodes. Followers
 	// replace a silent leader after one to three timeouts, and a leader steps down after one without
 	// a majority. Zero means [DefaultRaftTimeout].
@@ -123,6 +125,9 @@ type Store struct {
 func Open(ctx context.Context, o Options) (*Store, error) {
 	if o.Dir == "" || o.Name == "" || o.Key == nil {
 		return nil, errors.New("store: Options.Dir, Options.Name and Options.Key are required")
+	}
+	if o.Volatile && o.Network != nil {
+		return nil, errors.New("store: a volatile store cannot be replicated")
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
