@@ -10,7 +10,7 @@ import (
 const (
 	// gcPercent is below Go's default, because most of the heap is long-lived. It leaves room for one
 	// change on top of the garbage that a pause tolerates.
-	gcPercent = 75
+	gcPercent = 50
 	// A pause is an interval in which the process allocates less than pauseBytes.
 	pauseInterval, pauseBytes = 250 * time.Millisecond, 1 << 20
 	// minGarbage is the least garbage that is worth an additional collection.
@@ -51,7 +51,7 @@ func readHeap() heapSizes {
 	return heapSizes{samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()}
 }
 
-// collectInPauses calls collect in a pause if the heap has grown by a quarter.
+// collectInPauses calls collect in a pause if the heap has grown by an eighth.
 func collectInPauses(ctx context.Context, read func() heapSizes, collect func()) {
 	ticker := time.NewTicker(pauseInterval)
 	defer ticker.Stop()
@@ -66,7 +66,7 @@ func collectInPauses(ctx context.Context, read func() heapSizes, collect func())
 
 		heap := read()
 		isPause := heap.allocated-previous.allocated < pauseBytes
-		if isPause && heap.current > heap.live+max(heap.live/4, minGarbage) {
+		if isPause && heap.current > heap.live+max(heap.live/8, minGarbage) {
 			collect()
 		}
 		previous = heap

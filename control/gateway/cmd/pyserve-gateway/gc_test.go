@@ -14,9 +14,9 @@ func TestCollectsOnlyInPauses(t *testing.T) {
 		live, garbage, perInterval uint64
 		want                       int
 	}{
-		{"pause after a change", 80 * mib, 21 * mib, mib / 2, 1},
-		{"continuous changes", 80 * mib, 21 * mib, 2 * mib, 0},
-		{"room for another change", 80 * mib, 19 * mib, 0, 0},
+		{"pause after a change", 80 * mib, 11 * mib, mib / 2, 1},
+		{"continuous changes", 80 * mib, 11 * mib, 2 * mib, 0},
+		{"room for another change", 80 * mib, 9 * mib, 0, 0},
 		{"small heap", 8 * mib, 4 * mib, 0, 0},
 	} {
 		testenv.Bubble(t, func(t *testing.T) {
