@@ -154,7 +154,12 @@ func (o *operator) ListProblems(
 		if t.Made(rollout.GetTeam(), rollout.GetRevision()) {
 			ownRollout = rollout.GetRevision()
 		}
+		revisions, err := o.control.Revisions.Of(t.Name).List(0)
+		if err != nil {
+			return nil, err
+		}
 		findings = ownFindings(t, findings, ownRollout)
+		removeForeignUndo(findings, revisions, ownRollout)
 	}
 	limit := min(cmp.Or(request.GetLimit(), problems.MaxListed), problems.MaxListed)
 	return problems.List(findings, int(limit)), nil
@@ -183,6 +188,19 @@ func ownFindings(t teams.Team, all []*problems.Finding, ownRollout uint64) (own 
 		own = append(own, f)
 	}
 	return own
+}
+
+// removeForeignUndo removes the commands that undo a revision that is neither in own nor the team's rollout.
+func removeForeignUndo(findings []*problems.Finding, own []*operatorv1.RevisionSummary, ownRollout uint64) {
+	isOwn := map[uint64]bool{ownRollout: true}
+	for _, r := range own {
+		isOwn[r.GetRevision()] = true
+	}
+	for _, f := range findings {
+		if f.GetRevision() != 0 && !isOwn[f.GetRevision()] {
+			problems.RemoveUndo(f)
+		}
+	}
 }
 
 func (o *operator) Explain(ctx context.Context, request *operatorv1.ExplainRequest) (*operatorv1.ExplainResponse, error) {

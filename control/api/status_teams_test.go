@@ -36,3 +36,20 @@ func TestTeamSeesOnlyItsOwnIncidents(t *testing.T) {
 		t.Errorf("incidents = %q, want %q", got, want)
 	}
 }
+
+func TestTeamGetsNoCommandForTheClustersRevision(t *testing.T) {
+	const undo = "pyservectl rollback 1"
+	for revision, wantUndo := range map[uint64]bool{0: true, 5: true, 6: false, 7: true} {
+		f := &problems.Finding{
+			Revision: revision, Change: "to undo that", Undo: undo,
+			Message: "failing; to undo that: " + undo, Detail: "to undo that: " + undo,
+		}
+		findings := []*problems.Finding{f}
+		removeForeignUndo(findings, []*operatorv1.RevisionSummary{{Revision: 5}}, 7)
+
+		list := problems.List(findings, 20)
+		if strings.Contains(list.String(), undo) != wantUndo || !strings.HasPrefix(f.GetMessage(), "failing; ") {
+			t.Errorf("revision %d: got %v, want the command: %v", revision, list, wantUndo)
+		}
+	}
+}

@@ -48,6 +48,11 @@ func (u *update) rollingOut() bool {
 // rules, because a route's cause depends on the state of its endpoints.
 func (u *update) findCauses() {
 	maps.DeleteFunc(u.changes, func(_ uint64, c *configChange) bool { return u.Now.Sub(c.compared) > causeWindow })
+	u.backendDeploys = map[string]*Deploy{}
+	for _, d := range u.Deploys {
+		u.backendDeploys[d.backend()] = d
+	}
+
 	u.downEndpoints = map[string][]*Finding{}
 	for _, f := range u.findings {
 		if f.GetKind() != Endpoint {
@@ -156,7 +161,7 @@ func (u *update) suspectDeploy(f *Finding) (found *cause) {
 	if !slices.Contains(deployKinds, f.GetKind()) {
 		return nil
 	}
-	for _, d := range u.Deploys {
+	for _, d := range u.deploysOf(f) {
 		changed, window := d.Ended, deployWindow
 		switch {
 		case d.Phase == DeployChecking, d.IsRollback, len(d.Old) == 0:
@@ -174,13 +179,11 @@ func (u *update) suspectDeploy(f *Finding) (found *cause) {
 }
 
 // involves reports whether a finding is about a deploy's new members, or about requests that they serve.
+// A finding about a route must use the deploy's service.
 func (u *update) involves(f *Finding, d *Deploy) bool {
 	backend := d.backend()
 	if f.GetBackend() != "" {
 		return f.GetBackend() == backend && (f.GetSubject() == backend || slices.Contains(d.New, f.GetSubject()))
-	}
-	if !slices.Contains(u.routesOf(backend), f.GetSubject()) {
-		return false
 	}
 
 	isDown := slices.ContainsFunc(u.downEndpoints[f.GetSubject()], func(e *Finding) bool { return u.involves(e, d) })
@@ -198,15 +201,24 @@ func (u *update) involves(f *Finding, d *Deploy) bool {
 	return true
 }
 
-// routesOf returns the routes that use a backend.
-func (u *update) routesOf(backend string) []string {
-	if u.backendRoutes == nil {
-		u.backendRoutes = map[string][]string{}
+// deploysOf returns the deploys of a finding's backend, or else of the backends of its route.
+func (u *update) deploysOf(f *Finding) []*Deploy {
+	if u.routeDeploys == nil {
+		u.routeDeploys = map[string][]*Deploy{}
 		for _, b := range u.Backends {
-			u.backendRoutes[b.GetAddress()] = append(u.backendRoutes[b.GetAddress()], b.GetRoute())
+			if d := u.backendDeploys[b.GetAddress()]; d != nil {
+				u.routeDeploys[b.GetRoute()] = append(u.routeDeploys[b.GetRoute()], d)
+			}
 		}
 	}
-	return u.backendRoutes[backend]
+
+	if f.GetBackend() == "" {
+		return u.routeDeploys[f.GetSubject()]
+	}
+	if d := u.backendDeploys[f.GetBackend()]; d != nil {
+		return []*Deploy{d}
+	}
+	return nil
 }
 
 // nameCause adds a cause, and the command that undoes it, to a finding.
@@ -222,20 +234,34 @@ func (u *update) nameCause(f *Finding, c *cause) {
 		f.Change, f.Undo = u.describeRevision(c)
 	}
 
-	text := strings.TrimSuffix(f.GetChange()+": "+f.GetUndo(), ": ")
-	f.Message, f.Detail = join(f.GetMessage(), text), join(f.GetDetail(), text)
+	f.Message, f.Detail = join(f.GetMessage(), causeText(f)), join(f.GetDetail(), causeText(f))
+}
+
+func causeText(f *Finding) string { return strings.TrimSuffix(f.GetChange()+": "+f.GetUndo(), ": ") }
+
+// RemoveUndo prepares a finding that the cluster's config has caused for a team. In a team's context, the
+// command would roll back the team's config instead.
+func RemoveUndo(f *Finding) {
+	if f.GetUndo() == "" {
+		return
+	}
+
+	old := causeText(f)
+	f.Undo = ""
+	f.Change = fmt.Sprintf("it began after revision %d of the cluster's config, which a team cannot roll back",
+		f.GetRevision())
+	f.Message = strings.TrimSuffix(f.GetMessage(), old) + f.GetChange()
+	f.Detail = strings.TrimSuffix(f.GetDetail(), old) + f.GetChange()
 }
 
 // describeDeploy describes a deploy as a cause. undo is empty unless its members serve and can be replaced.
 func (u *update) describeDeploy(d *Deploy) (text, undo string) {
-	at := slices.IndexFunc(u.Deploys, func(latest *Deploy) bool {
-		return latest.Service == d.Service && latest.Started.Equal(d.Started)
-	})
+	latest := u.backendDeploys[d.backend()]
 	text = "it began after the deploy of " + formatNames(d.New)
 	switch {
-	case at < 0:
+	case latest == nil || !latest.Started.Equal(d.Started):
 		return text + ", and there is a later deploy", ""
-	case u.Deploys[at].Ended.IsZero(), u.Deploys[at].WithdrawnFor != "": // the deploy's own finding says so
+	case latest.Ended.IsZero(), latest.WithdrawnFor != "": // the deploy's own finding says so
 		return "", ""
 	}
 	text += "; to return to " + formatNames(d.Old) + ", which must be running"

@@ -1,6 +1,7 @@
 package problems
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -176,4 +177,21 @@ func TestFailuresOfTheProxyAreNotBlamedOnADeploy(t *testing.T) {
 			t.Errorf("with %v backend errors: undo = %q, want %q", backendErrors, got, want)
 		}
 	}
+}
+
+// The cluster is large enough for a scan of all routes or deploys per finding to take many seconds.
+func TestDeployAsCauseInALargeCluster(t *testing.T) {
+	s := &State{Now: time.Unix(1e9, 0)}
+	for i := range 20000 {
+		name := fmt.Sprintf("s%05d", i)
+		rows := backendFor("service:shop", "unhealthy", name)
+		rows[0].Endpoints = []*operatorv1.EndpointSummary{{Address: "b:1", State: "unhealthy"}}
+		s.Backends = append(s.Backends, rows...)
+		s.Deploys = append(s.Deploys, &Deploy{Service: name, Old: []string{"a:1"}, Ended: s.Now})
+	}
+	s.Deploys = append(s.Deploys, &Deploy{Service: "shop", Old: []string{"a:1"}, New: []string{"b:1"}, Ended: s.Now})
+
+	wantIncidents(t, new(Monitor).Update(s), "Endpoint b:1 of service:shop is unhealthy | "+
+		"Route s00000 has no healthy backend (also s00001, s00002, s00003 and 19996 more) | "+
+		"pyservectl deploy shop --rollback")
 }

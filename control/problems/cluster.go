@@ -173,7 +173,7 @@ func (u *update) checkNodes() {
 			serving++
 			switch {
 			case n.GetNote() == "", n.GetGossip() != "alive": // checkGossip reports the note
-			case n.GetRevision() < u.Status.GetRevision() || u.rollingOut():
+			case n.GetRevision() < u.Status.GetRevision(), u.rollingOut() && !u.FailingOpen[n.GetName()]:
 				report(updateDelay, Warning, "is behind")
 			default:
 				f := nodeFinding(n, Warning, "reports a problem")

@@ -4,11 +4,16 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
+
+// effectWindow is how long after an endpoint goes down it can explain new failures of a route that is still up.
+const effectWindow = time.Minute
 
 // rootKinds are the kinds that explain other findings, the most fundamental first.
 var rootKinds = []string{DiscoveryStale, Endpoint, Replication, Control, Node}
@@ -37,10 +42,10 @@ func Incidents(findings []*Finding) (incidents []*Finding) {
 		}
 		return i
 	}
-	first := map[key]int{}
+	first, known := map[key]int{}, indexFindings(findings)
 	for i, f := range findings {
 		parent[i] = i
-		for _, link := range linksOf(f) {
+		for _, link := range linksOf(f, known) {
 			other, seen := first[link]
 			if !seen {
 				first[link] = i
@@ -64,8 +69,40 @@ func Incidents(findings []*Finding) (incidents []*Finding) {
 	return incidents
 }
 
+// indexFindings returns the findings by kind and subject, except that failed attempts are indexed by route.
+func indexFindings(findings []*Finding) map[key]*Finding {
+	known := map[key]*Finding{}
+	for _, f := range findings {
+		if f.GetKind() != BackendErrors {
+			known[keyOf(f)] = f
+			continue
+		}
+		for _, route := range f.GetRoutes() {
+			known[key{BackendErrors, route}] = f
+		}
+	}
+	return known
+}
+
+// explainsRoute reports whether an endpoint that is down can be the cause of a route's findings. While the route
+// has other endpoints, it gets no requests, so their failures are independent.
+func explainsRoute(endpoint *Finding, route string, known map[key]*Finding) bool {
+	if known[key{RouteDown, route}] != nil {
+		return true
+	}
+	if known[key{BackendErrors, route}] != nil { // an ejection follows the same failures
+		return operatorv1.BackendState(endpoint.GetState()) == operatorv1.BackendEjected
+	}
+
+	effect := cmp.Or(known[key{RouteFailing, route}], known[key{Latency, route}])
+	if effect == nil || effect.GetState() == stateRedirected {
+		return false
+	}
+	return effect.GetSince().AsTime().Sub(endpoint.GetSince().AsTime()) <= effectWindow
+}
+
 // linksOf returns the objects through which a finding shares its cause with other findings.
-func linksOf(f *Finding) (links []key) {
+func linksOf(f *Finding, known map[key]*Finding) (links []key) {
 	link := func(kind, name string) {
 		if name != "" {
 			links = append(links, key{kind, name})
@@ -80,7 +117,18 @@ func linksOf(f *Finding) (links []key) {
 	}
 
 	switch f.GetKind() {
-	case Endpoint, BackendErrors:
+	case Endpoint:
+		link("backend", f.GetSubject())
+		link("replicas", strings.Join(f.GetRoutes(), "\n")) // endpoints with the same routes are one application
+		if known[key{DiscoveryStale, f.GetBackend()}] != nil {
+			link("backend", f.GetBackend())
+		}
+		for _, route := range f.GetRoutes() {
+			if explainsRoute(f, route, known) {
+				link("route", route)
+			}
+		}
+	case BackendErrors:
 		link("backend", f.GetBackend())
 		link("backend", f.GetSubject())
 		fallthrough
@@ -126,7 +174,11 @@ func merge(group []*Finding) *Finding {
 	incident := proto.CloneOf(group[0])
 	incident.Title, incident.Evidence = summarize(byKind[root]), byKind[root][0].GetEvidence()
 	for _, kind := range kinds {
-		if kind != root {
+		switch first := byKind[kind][0]; {
+		case kind == root:
+		case kind == Rollout && !first.GetNotice(): // the detail says why it was not rolled back
+			incident.Effects = append(incident.Effects, first.GetTitle()+": "+first.GetDetail())
+		default:
 			incident.Effects = append(incident.Effects, summarize(byKind[kind]))
 		}
 	}
@@ -173,11 +225,11 @@ func summarize(findings []*Finding) string {
 }
 
 // chooseCommand sets an incident's advice and command. It undoes a change only if that can end all of the
-// incident's problems.
+// incident's problems. A regressed watch has no undo, because it has found the rollback to be harmful.
 func chooseCommand(incident *Finding, group []*Finding) {
 	worst := group[0]
 	if slices.ContainsFunc(group, func(f *Finding) bool {
-		return !f.GetNotice() && f.GetUndo() != worst.GetUndo() && f.GetKind() != Rollout
+		return !f.GetNotice() && f.GetUndo() != worst.GetUndo()
 	}) {
 		incident.Revision, incident.Service, incident.Change, incident.Undo = 0, "", "", ""
 	}

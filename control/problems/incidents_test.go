@@ -46,6 +46,17 @@ func TestOneIncidentPerCause(t *testing.T) {
 		many = append(many, fmt.Sprintf("r%02d", i))
 	}
 	shop := &resourcev1.Route{Hosts: []string{"shop.example"}}
+	failingBeside := func(state string) State {
+		failing := &operatorv1.Rates{Requests: 100, Errors: 100}
+		return State{
+			Now:      time.Unix(1e9, 0),
+			Backends: append(backendFor("a:1", state, "x"), backendFor("b:1", "healthy", "x")...),
+			Traffic: &operatorv1.GetTrafficResponse{
+				Seconds: 10, Routes: map[string]*operatorv1.Rates{"x": failing},
+				Backends: map[string]*operatorv1.Rates{"b:1": failing},
+			},
+		}
+	}
 
 	for name, tt := range map[string]struct {
 		state State
@@ -87,6 +98,41 @@ func TestOneIncidentPerCause(t *testing.T) {
 				},
 			},
 			[]string{"2% of requests to x are failing | 4% of attempts to a:1 are failing | pyservectl why x"},
+		},
+		"two applications that share a working route": {
+			State{Backends: slices.Concat(
+				backendFor("a:1", "unhealthy", "both", "x"), backendFor("b:1", "unhealthy", "both", "y"),
+				backendFor("c:1", "healthy", "both"),
+			)},
+			[]string{
+				"Endpoint a:1 is unhealthy | Route x has no healthy backend | pyservectl why x",
+				"Endpoint b:1 is unhealthy | Route y has no healthy backend | pyservectl why y",
+			},
+		},
+		"two replicas behind a working route": {
+			State{Backends: slices.Concat(
+				backendFor("a:1", "unhealthy", "x"), backendFor("b:1", "unhealthy", "x"),
+				backendFor("c:1", "healthy", "x"),
+			)},
+			[]string{"Endpoint a:1 is unhealthy (also b:1) | pyservectl why a:1"},
+		},
+		"a dead and a failing backend of one route": {
+			failingBeside("unhealthy"),
+			[]string{
+				"100% of requests to x are failing | 100% of attempts to b:1 are failing | pyservectl why x",
+				"Endpoint a:1 is unhealthy | pyservectl why a:1",
+			},
+		},
+		"an ejected and a failing backend of one route": {
+			failingBeside("ejected"),
+			[]string{
+				"Endpoint a:1 is ejected | 100% of requests to x are failing | " +
+					"100% of attempts to b:1 are failing | pyservectl why x",
+			},
+		},
+		"a route whose name resembles a flag": {
+			State{Backends: backendFor("a:1", "unhealthy", "-x")},
+			[]string{"Endpoint a:1 is unhealthy | Route -x has no healthy backend | pyservectl why -- -x"},
 		},
 		"all nodes": {
 			State{Status: nodes("disconnected", "disconnected")},
@@ -132,4 +178,55 @@ func TestIncidentUndoesOnlyWhatEndsAllItsProblems(t *testing.T) {
 	s.run(1)
 	wantIncidents(t, s.findings,
 		"Endpoint b:1 is unhealthy | Route blog has no healthy backend (also shop) | pyservectl why blog")
+}
+
+func TestOldEndpointOutageDoesNotExplainNewFailures(t *testing.T) {
+	for delay, want := range map[time.Duration][]string{
+		time.Second: {"Endpoint a:1 is unhealthy | 100% of requests to x are failing | pyservectl why x"},
+		time.Hour: {
+			"100% of requests to x are failing | pyservectl why x", "Endpoint a:1 is unhealthy | pyservectl why a:1",
+		},
+	} {
+		var m Monitor
+		s := State{
+			Now:      time.Unix(1e9, 0),
+			Backends: append(backendFor("a:1", "unhealthy", "x"), backendFor("b:1", "healthy", "x")...),
+		}
+		m.Update(&s)
+
+		s.Now = s.Now.Add(delay)
+		s.Traffic = &operatorv1.GetTrafficResponse{
+			Seconds: 10, Routes: map[string]*operatorv1.Rates{"x": {Requests: 100, Errors: 100}},
+		}
+		wantIncidents(t, m.Update(&s), want...)
+	}
+}
+
+func TestIncidentDoesNotSuggestARollbackThatTheWatchRefused(t *testing.T) {
+	s := newSimulation(t)
+	s.edit(&resourcev1.Route{}, poolOf("a"))
+	s.run(200)
+	s.edit(&resourcev1.Route{}, poolOf("b"))
+	s.crash()
+	s.Watches = []*operatorv1.RolloutStatus{{Revision: 3, State: "regressed", Reason: "a:1 has stopped"}}
+	s.run(1)
+	wantIncidents(t, s.findings, "Endpoint b:1 is unhealthy | Route shop has no healthy backend | "+
+		"Revision 3 is worse than before, but was not rolled back: a:1 has stopped; "+
+		"apply a fixed config, or keep this one with pyservectl rollout promote | pyservectl why shop")
+}
+
+func TestNodeThatFailsOpenIsNotBehindDuringWaves(t *testing.T) {
+	var m Monitor
+	s := State{
+		Now: time.Unix(1e9, 0),
+		Status: &operatorv1.GetStatusResponse{Revision: 1, Nodes: []*operatorv1.NodeStatus{
+			{Name: "n1", State: "ready", Gossip: "alive", Revision: 1, Note: "too few healthy backends"},
+		}},
+		FailingOpen: map[string]bool{"n1": true},
+		Rollout:     &operatorv1.RolloutStatus{Revision: 2, State: "running", Wave: 1},
+	}
+	m.Update(&s)
+
+	s.Now = s.Now.Add(updateDelay)
+	wantIncidents(t, m.Update(&s), "Revision 2 is rolling out | ")
 }

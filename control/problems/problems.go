@@ -193,7 +193,9 @@ type update struct {
 
 	unexplained   []*Finding            // the findings whose conditions are new, or have become problems
 	downEndpoints map[string][]*Finding // by route
-	backendRoutes map[string][]string   // see routesOf
+
+	backendDeploys map[string]*Deploy
+	routeDeploys   map[string][]*Deploy // see deploysOf
 
 	sample  []*fleetv1.FailedRequest // see sampleUnmatched
 	sampled bool
@@ -360,12 +362,16 @@ func join(a, b string) string {
 	return a + "; " + b
 }
 
-// quote quotes a name for a shell, if necessary.
+// quote quotes a name for a shell, if necessary, and keeps it from being parsed as a flag.
 func quote(name string) string {
-	if strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789/._:-") == "" {
-		return name
+	prefix := ""
+	if strings.HasPrefix(name, "-") {
+		prefix = "-- "
 	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+	if strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789/._:-") == "" {
+		return prefix + name
+	}
+	return prefix + "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
 func formatNames(names []string) string { return joinFew(names, ",") }
