@@ -26,6 +26,7 @@ var (
 	benchIngresses     = flag.Int("ingresses", 2000, "the number of Ingresses, 100 per namespace")
 	benchCompatibility = flag.String("compatibility", "", "the chart's ingress.compatibility: none or nginx")
 	benchAnnotated     = flag.Bool("annotated", false, "give the Ingresses annotations of ingress-nginx")
+	benchOnlyTLS       = flag.Bool("only-tls", false, "create the Ingresses with their certificates")
 )
 
 // The group ingresses has these rows for each phase.
@@ -77,7 +78,11 @@ func (g *gatewayBench) ingresses(b *testing.B) {
 	}
 	g.AwaitRollout(b, g.namespace, g.deployment(b))
 
-	for _, s.secure = range []bool{false, true} {
+	phases := []bool{false, true}
+	if *benchOnlyTLS {
+		phases = phases[1:]
+	}
+	for _, s.secure = range phases {
 		s.applyAll(b)
 		changes, additions := s.timeChanges(b)
 		g.recordDelays(b, s.row(rowIngressChange), changes)
