@@ -142,7 +142,7 @@ func (c *Control) configOf(revision uint64) (resources *model.Resources) {
 	return resources
 }
 
-// latestDeploys returns the latest deploy of each service, except those of deleted teams.
+// latestDeploys returns the latest deploy of each service, except for deleted teams.
 func (c *Control) latestDeploys() []*problems.Deploy {
 	return slices.DeleteFunc(c.Deploys.Latest(), func(d *problems.Deploy) bool {
 		name, _, isTeam := strings.Cut(d.Service, "/")

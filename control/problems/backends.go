@@ -25,7 +25,7 @@ func (u *update) checkRoutes() {
 	u.checkMaintenance()
 }
 
-// checkMaintenance reports the closed routes. Those of one host share the command that opens them.
+// checkMaintenance reports the closed routes. The routes of one host share the command that opens them.
 func (u *update) checkMaintenance() {
 	hostOf := func(r *fleetv1.Maintenance) string {
 		if hosts := u.routes[r.GetRoute()].GetHosts(); len(hosts) > 0 && !strings.HasPrefix(hosts[0], "*") {

@@ -269,7 +269,7 @@ func (u *update) describeDeploy(d *Deploy) (text, undo string) {
 }
 
 // describeRevision describes a revision as a cause. undo restores the owner's previous config; it is empty if
-// there is none or it is already active.
+// that config is missing or already active.
 func (u *update) describeRevision(c *cause) (text, undo string) {
 	text = fmt.Sprint("it began after revision ", c.revision.GetRevision())
 	if len(c.changed) > 0 {

@@ -79,7 +79,7 @@ func (r *ring) close() { r.head.Or(closedBit) }
 // reserved returns the end of the last reservation.
 func (r *ring) reserved() uint64 { return r.head.Load() &^ closedBit }
 
-// next consumes a record, which is valid until release. ok is false if there is none or it is not committed yet.
+// next consumes a record, which is valid until release. ok is false unless a record is committed.
 func (r *ring) next() (record []byte, ok bool) {
 	for {
 		at := r.read & r.mask

@@ -14,7 +14,7 @@ import (
 
 // Incident is the JSON form of the problems and notices that have one cause.
 type Incident struct {
-	// Kind, Subject, Severity and Notice are those of the worst finding.
+	// Kind, Subject, Severity and Notice come from the worst finding.
 	Kind     string `json:"kind"`
 	Subject  string `json:"subject"`
 	Severity string `json:"severity"`
