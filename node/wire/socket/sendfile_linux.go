@@ -14,7 +14,8 @@ import (
 
 // maxSendFile is the maximum number of bytes per sendfile call. Only the ends of the ranges are
 // checked against the page cache, so this limit bounds the stall if the bytes in between are not cached.
-const maxSendFile = 1 << 20
+// It equals Linux's default limit for a send buffer, so one call can fill the buffer.
+const maxSendFile = 4 << 20
 
 // fileTransfer holds the arguments and results of a SendFile callback.
 type fileTransfer struct {

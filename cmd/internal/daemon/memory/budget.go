@@ -87,11 +87,14 @@ func TuneGC(ctx context.Context, b *budget.Budget, offered <-chan struct{}) {
 	const interval, trimAbove = 250 * time.Millisecond, 32 << 20
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
+	samples := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/scan/heap:bytes"},
+	}
 	var rate allocationRate
 	percent, tunes := 100, os.Getenv("GOGC") == ""
 	collected := nextCollection()
 	other := int64(minHeap) // live data excluding the cache
+	var pointerFree int64   // live data that the last collection did not have to scan
 	var peak int64
 	var busy time.Time // when usage was last near its peak
 	var lastOffer time.Time
@@ -111,15 +114,19 @@ func TuneGC(ctx context.Context, b *budget.Budget, offered <-chan struct{}) {
 		heap, cached := int64(samples[0].Value.Uint64()), b.CachedOnHeap()
 		if fresh {
 			other = estimateOther(other, heap-cached)
+			pointerFree = heap - int64(samples[2].Value.Uint64())
 		}
-		quiet := quietGCPercent(rate.update(samples[1].Value.Uint64(), time.Now()), heap)
-		if time.Since(lastOffer) < interval {
-			quiet = 100
+
+		p := min(gcPercent(largeBuffers(used), heap), cacheGCPercent(cached, other))
+		perSecond := rate.update(samples[1].Value.Uint64(), time.Now())
+		if time.Since(lastOffer) >= interval {
+			p = min(p, gcPercent(pointerFree, heap), quietGCPercent(perSecond, heap))
 		}
-		if p := min(gcPercent(used, heap), cacheGCPercent(cached, other), quiet); tunes && p != percent {
+		if tunes && p != percent {
 			percent = p
 			debug.SetGCPercent(p)
 		}
+
 		if peak = max(peak, used.Total()); used.Total() > peak/4 {
 			busy = time.Now()
 		} else if peak > trimAbove && time.Since(busy) > 5*time.Second {
@@ -130,14 +137,21 @@ func TuneGC(ctx context.Context, b *budget.Budget, offered <-chan struct{}) {
 	}
 }
 
-// gcPercent returns a GOGC value that falls from 100 to 25 as large buffers come to dominate the heap. The
-// buffers contain no pointers, so the additional collections are cheap.
-func gcPercent(used budget.Amounts, live int64) int {
-	buffers := used.Total() - used[budget.Requests]
-	if buffers < 32<<20 {
+// gcPercent returns a GOGC value that falls from 100 to 25 as data without pointers comes to dominate
+// the heap. Such data is not scanned, so the additional collections are cheap.
+func gcPercent(pointerFree, live int64) int {
+	if pointerFree < 2*minHeap {
 		return 100
 	}
-	return 100 - 25*int(min(3, 4*buffers/max(live, 1)))
+	return 100 - 5*int(min(15, 20*pointerFree/max(live, 1)))
+}
+
+// largeBuffers returns the size of the budgeted buffers, which can grow a lot between two collections.
+func largeBuffers(used budget.Amounts) int64 {
+	if buffers := used.Total() - used[budget.Requests]; buffers >= 32<<20 {
+		return buffers
+	}
+	return 0
 }
 
 // quietGCPercent returns a GOGC value that falls from 100 to 10 for a large heap, such as that of thousands of routes,

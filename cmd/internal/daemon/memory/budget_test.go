@@ -50,8 +50,22 @@ func TestGCPercentFallsOnlyForLargeBuffers(t *testing.T) {
 	for used, want := range map[budget.Amounts]int{
 		{}: 100, {budget.Requests: 290 << 20}: 100, {budget.Windows: 160 << 20}: 50, {budget.Bodies: 400 << 20}: 25,
 	} {
-		if got := gcPercent(used, 300<<20); got != want {
+		if got := gcPercent(largeBuffers(used), 300<<20); got != want {
 			t.Errorf("%v of 300 MiB: got %d, want %d", used, got, want)
+		}
+	}
+}
+
+func TestGCPercentFollowsPointerFreeData(t *testing.T) {
+	for _, c := range []struct {
+		pointerFree, live int64
+		want              int
+	}{
+		{-1 << 20, 20 << 20, 100}, {6 << 20, 7 << 20, 100}, {10 << 20, 1 << 30, 100},
+		{10 << 20, 20 << 20, 50}, {19 << 20, 20 << 20, 25}, {10 << 20, 0, 25},
+	} {
+		if got := gcPercent(c.pointerFree, c.live); got != c.want {
+			t.Errorf("%d of %d bytes: got %d, want %d", c.pointerFree, c.live, got, c.want)
 		}
 	}
 }
