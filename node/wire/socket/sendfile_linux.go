@@ -24,6 +24,7 @@ type fileTransfer struct {
 	file          int
 	offset, limit int64
 	hot           bool
+	mayBeFull     bool // the previous range was probably cut short by a full send buffer
 	n             int
 	errno         syscall.Errno
 }
@@ -46,6 +47,7 @@ func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, cache *Cac
 	t.head, t.file, t.offset, t.limit = head, int(f.Fd()), offset, min(limit, maxSendFile)
 	*cache = probe(*cache, t.file, offset, offset+t.limit-1)
 	t.hot = *cache != CacheCold
+	t.mayBeFull = len(head) == 0
 	err := c.writeFunc(t.callback)
 	runtime.KeepAlive(f)
 	t.head = nil
@@ -63,6 +65,14 @@ func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, cache *Cac
 }
 
 func (t *fileTransfer) try(fd uintptr) (done bool) {
+	// On a full socket, sendfile reads 16 pages from the page cache before it fails. Polling is cheaper.
+	if t.mayBeFull {
+		t.mayBeFull = false
+		if pending, ok := Poll(fd, unix.POLLOUT); ok && pending == 0 {
+			return false
+		}
+	}
+
 	for len(t.head) > 0 {
 		if t.n, t.errno = WriteMore(fd, t.head); t.errno != 0 {
 			return t.errno != unix.EAGAIN

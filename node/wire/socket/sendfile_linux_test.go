@@ -2,12 +2,14 @@ package socket
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -98,5 +100,47 @@ func TestProbe(t *testing.T) {
 		if got := probe(c.state, file, c.first, c.last); got != c.want {
 			t.Errorf("probe(state %d, %d, %d) = %d, want %d", c.state, c.first, c.last, got, c.want)
 		}
+	}
+}
+
+func TestSendFileWaitsOnAFullSocket(t *testing.T) {
+	f, err := os.CreateTemp(t.TempDir(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if err := f.Truncate(1 << 30); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, c := range map[string]struct {
+		interrupt func(c *Conn, peer io.Closer)
+		timeout   bool
+	}{
+		"deadline":    {func(c *Conn, _ io.Closer) { c.SetWriteDeadline(time.Unix(1, 0)) }, true},
+		"peer resets": {func(_ *Conn, peer io.Closer) { peer.Close() }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			conn, peer := pair(t)
+			full := make(chan struct{})
+			var interrupter sync.WaitGroup
+			interrupter.Go(func() {
+				<-full
+				c.interrupt(conn, peer)
+			})
+			signal := sync.OnceFunc(func() { close(full) })
+
+			cache := CacheHot
+			var err error
+			for offset, n := int64(0), int64(0); err == nil; offset += n {
+				if n, err = conn.SendFile(nil, f, offset, maxSendFile, &cache); n < maxSendFile {
+					signal()
+				}
+			}
+			interrupter.Wait()
+			if err == io.EOF || errors.Is(err, os.ErrDeadlineExceeded) != c.timeout {
+				t.Errorf("SendFile failed with %v, want a timeout: %v", err, c.timeout)
+			}
+		})
 	}
 }
