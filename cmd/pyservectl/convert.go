@@ -44,6 +44,9 @@ could not be read.`,
 			for _, f := range result.Findings {
 				fmt.Fprintln(errs, output.Printable(f.String()))
 			}
+			for _, note := range result.Notes {
+				fmt.Fprintln(errs, "note:", note)
+			}
 			problems := checkConverted(result.Document)
 			report.PrintProblems(errs, "generated config", problems)
 			fmt.Fprintf(errs, "%s: %d of %s converted, %s\n", output.Printable(args[0]), result.Settings-result.Listed,

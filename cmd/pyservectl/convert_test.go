@@ -41,6 +41,11 @@ func TestConvert(t *testing.T) {
 		t.Errorf("%v: %s%s", err, out, errs)
 	}
 
+	certbot := "server { listen 443 ssl; ssl_certificate /etc/letsencrypt/a; ssl_certificate_key b; }"
+	if _, errs, err = run(t, certbot, "convert", "-"); err != nil || !strings.Contains(errs, "note: Certbot") {
+		t.Errorf("with certbot's files: got %v and %q, want success and a note", err, errs)
+	}
+
 	wide := "\xff\xfe" // UTF-16, as PowerShell redirects output
 	for _, c := range strings.ReplaceAll(strings.Replace(site, "%s", "", 1), "; ", ";\r") {
 		wide += string([]byte{byte(c), 0})

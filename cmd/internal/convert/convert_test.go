@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -164,11 +165,33 @@ func TestNginxRoutes(t *testing.T) {
 				continue // only a location is valid outside a server block
 			}
 			result, _ := mustConvert(t, "a", "client_max_body_size 0;\n"+whole, noFiles)
-			if !strings.Contains(string(result.Document), "- "+c.want+"\n") {
+			if !slices.Contains(unnamedRoutes(t, result.Document), c.want) {
 				t.Errorf("%s: no route %s in\n%s", whole, c.want, result.Document)
 			}
 		}
 	}
+}
+
+// unnamedRoutes returns each route of a config on one line, without its name.
+func unnamedRoutes(t *testing.T, document []byte) (lines []string) {
+	t.Helper()
+	var file struct {
+		Server struct {
+			Routes []yaml.Node `yaml:"reverse_proxy"`
+		}
+	}
+	if err := yaml.Unmarshal(document, &file); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, route := range file.Server.Routes {
+		if route.Content[0].Value == "name" {
+			route.Content = route.Content[2:]
+		}
+		text, _ := yaml.Marshal(&yaml.Node{Kind: yaml.MappingNode, Style: yaml.FlowStyle, Content: route.Content})
+		lines = append(lines, strings.TrimSpace(string(text)))
+	}
+	return lines
 }
 
 func TestHAProxyOutputIsLinear(t *testing.T) {

@@ -45,7 +45,8 @@ func TestEncodedPaths(t *testing.T) {
 		{caddy(`/größe`), "(?i)^/gr(?:%C3%B6|%C3%96)(?:%C3%9F|%E1%BA%9E)e$\n"},
 	} {
 		result, _ := mustConvert(t, "a", c.text, noFiles)
-		if document := strings.NewReplacer("'", "", `"`, "").Replace(string(result.Document)); !strings.Contains(document, c.want) {
+		text := fmt.Sprint(string(result.Document), unnamedRoutes(t, result.Document))
+		if document := strings.NewReplacer("'", "", `"`, "").Replace(text); !strings.Contains(document, c.want) {
 			t.Errorf("%s\nno path %s in\n%s", c.text, c.want, result.Document)
 		}
 	}

@@ -47,7 +47,7 @@ func TestIdioms(t *testing.T) {
 		{compose("--providers.docker.constraints=Label(`x`,`y`)", "traefik.enable=true"), "host: b", "constraints"},
 	} {
 		result, _ := mustConvert(t, "a", c.text, noFiles)
-		if !strings.Contains(string(result.Document), c.want) {
+		if !strings.Contains(fmt.Sprint(string(result.Document), unnamedRoutes(t, result.Document)), c.want) {
 			t.Errorf("%s\ngot\n%s\nwant %s", c.text, result.Document, c.want)
 		}
 		if got := fmt.Sprint(result.Findings); !strings.Contains(got, c.listed) || c.listed == "" && got != "[]" {

@@ -12,6 +12,11 @@ type Files struct {
 	Index      string   `yaml:"index,omitempty"`
 	Extensions []string `yaml:"extensions,omitempty,flow"`
 	SPA        bool     `yaml:"spa,omitempty"`
+	// CacheControl is a struct because the order of its patterns matters.
+	CacheControl struct {
+		HTML string `yaml:"*.html,omitempty"`
+		All  string `yaml:"*,omitempty"`
+	} `yaml:"cache_control,omitempty"`
 }
 
 // SetIndex sets the index file. It returns false if the name is not a static page.

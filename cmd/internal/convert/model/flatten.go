@@ -19,6 +19,7 @@ type entry struct {
 // outcome describes how a route handles requests.
 type outcome struct {
 	at     Position
+	name   string // see Rule.Name
 	action *Action
 	denied *addressSet // clients that get 403
 	// why explains why the outcome is an inexact conversion. The finding is reported only if the entry becomes a
@@ -129,7 +130,7 @@ func (f *flattener) bounded(c *Cond, then, otherwise *entry) (*entry, bool) {
 func (f *flattener) body(r *Rule, rest *entry) *entry {
 	switch {
 	case r.Do != nil:
-		return always(outcome{at: r.At, action: r.Do})
+		return always(outcome{at: r.At, name: r.Name, action: r.Do})
 	case r.With == nil:
 		return f.block(r.Block, rest)
 	}
@@ -241,7 +242,7 @@ func byClient(r region, clients *addressSet, in, out outcome) []entry {
 	keep := func(o, other outcome, denied *addressSet) []entry {
 		o.why = cmp.Or(o.why, other.why)
 		if o.denied = denied; denied == allAddresses {
-			o = outcome{at: o.at, action: Status(http.StatusForbidden), why: o.why}
+			o = outcome{at: o.at, name: o.name, action: Status(http.StatusForbidden), why: o.why}
 		} else if o.forbids() {
 			o.denied = nil
 		}

@@ -137,3 +137,16 @@ func (c *Config) sslSection(file string) *sslSection {
 	}
 	return s
 }
+
+// acmeComment returns a commented-out acme section for the end of the ssl section. It is not enabled,
+// because that would accept the CA's terms of service.
+func (s *SSL) acmeComment() string {
+	if len(s.Hosts) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(`  # To replace the files with automatic certificates, uncomment the lines below.
+  # acme:
+  #   hosts: %s
+  #   replace_files: true
+`, oneLine(s.Hosts))
+}

@@ -41,6 +41,8 @@ type Config struct {
 	SSL            SSL
 	// Settings is the number of directives in the source.
 	Settings int
+	// Notes are advice. Unlike findings, they do not make the conversion inexact.
+	Notes []string
 
 	sockets  map[Socket]SocketOptions
 	tcp      []*tcpPort
@@ -53,7 +55,8 @@ type Rule struct {
 	// At is the rule's source position. Findings within its line range become comments above the route generated
 	// for Do.
 	At    Position
-	When  *Cond // nil always holds
+	Name  string // the basis for the names of the routes generated for Do; optional
+	When  *Cond  // nil always holds
 	Do    *Action
 	With  *Options
 	Block []Rule
@@ -151,6 +154,8 @@ type SSL struct {
 	MinVersion   string
 	ClientAuth   Map
 	ACME         Map // non-nil to enable ACME
+	// Hosts are the public names that the certificates serve. A comment offers them for ssl.acme.
+	Hosts []string
 }
 
 // Certificate names the files of a certificate.

@@ -122,7 +122,7 @@ func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 	}
 	return slices.Insert(routes, 0, &route{
 		region:  region{sockets: sockets, path: newPattern(kindRegex, "", ambiguousPath)},
-		outcome: outcome{action: Status(http.StatusBadRequest)},
+		outcome: outcome{name: "ambiguous-path", action: Status(http.StatusBadRequest)},
 		comment: "Ambiguous paths could bypass the access rules below.",
 	})
 }

@@ -31,6 +31,7 @@ type route struct {
 
 // routeSection is an item of server.reverse_proxy.
 type routeSection struct {
+	Name      string    `yaml:"name,omitempty"`
 	Path      string    `yaml:"path"`
 	Match     string    `yaml:"match,omitempty"`
 	Hosts     []string  `yaml:"hosts,omitempty"`

@@ -164,11 +164,11 @@ func fold(node *yaml.Node, limit int) int {
 	return width + 2
 }
 
-// oneLine returns a route in flow style.
-func oneLine(s *routeSection) string {
+// oneLine returns a value in flow style.
+func oneLine(value any) string {
 	var node yaml.Node
-	if err := node.Encode(s); err != nil {
-		return s.Path
+	if err := node.Encode(value); err != nil {
+		return err.Error()
 	}
 	fold(&node, 1<<30)
 	text, _ := yaml.Marshal(&node) // cannot fail: it was just encoded

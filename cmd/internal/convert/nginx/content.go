@@ -57,7 +57,9 @@ func (r request) access() (rules []model.Rule, refusesAll bool) {
 	if satisfy := r.scope.find("satisfy"); hasPassword && satisfy != nil && satisfy.Arg(0) == "any" {
 		denied, asked = model.Never(), model.Not(allowed)
 	}
-	rules = append(rules, model.Rule{At: r.block.Position, When: denied, Do: model.Status(http.StatusForbidden)})
+	rules = append(rules, model.Rule{
+		At: r.block.Position, Name: r.routeName(), When: denied, Do: model.Status(http.StatusForbidden),
+	})
 	switch {
 	case denied == nil || !hasPassword:
 	case file == "" || strings.Contains(file+realm.Arg(0), "$"):
@@ -113,10 +115,14 @@ func (r request) handler() []model.Rule {
 // lineFold matches a line break within a header value, which clients read as a space (RFC 9112, section 5.2).
 var lineFold = regexp.MustCompile(`[ \t]*\n[ \t]+`)
 
-// withHeaders adds the headers of add_header directives to an action.
+// withHeaders adds the headers of expires and add_header directives to an action.
 func (r request) withHeaders(a *model.Action) *model.Action {
 	r.groups = nil
 	isError := a.Respond != nil && !slices.Contains([]int{200, 201, 204, 206, 304}, a.Respond.Status)
+	if !isError {
+		r.expires(a)
+	}
+
 	for _, d := range r.scope.all("add_header") {
 		name, always := d.Arg(0), d.Arg(2) == "always"
 		value, missing := r.template(lineFold.ReplaceAllString(d.Arg(1), " "))

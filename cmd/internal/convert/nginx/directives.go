@@ -13,7 +13,7 @@ const converted = `stream
 	proxy_connect_timeout proxy_read_timeout proxy_send_timeout grpc_connect_timeout grpc_read_timeout grpc_send_timeout
 	client_max_body_size gzip auth_basic auth_basic_user_file auth_request allow deny satisfy limit_req limit_req_zone
 	ssl ssl_certificate ssl_certificate_key ssl_client_certificate ssl_verify_client ssl_protocols ssl_reject_handshake
-	set_real_ip_from real_ip_header proxy_pass_request_headers proxy_pass_request_body root alias
+	set_real_ip_from real_ip_header proxy_pass_request_headers proxy_pass_request_body root alias expires
 	proxy_ssl_verify proxy_ssl_trusted_certificate proxy_ssl_certificate proxy_ssl_certificate_key proxy_ssl_name ` + applications
 
 // applications lists the content handlers that need a web server behind the route.
@@ -45,7 +45,6 @@ var advice = map[string]string{
 	"proxy_cookie_domain":     "use response_headers.replace",
 	"proxy_cookie_flags":      "use response_headers.replace",
 	"proxy_bind":              "setting the source address is not supported",
-	"expires":                 "set Cache-Control in response_headers",
 	"more_set_headers":        "use response_headers",
 	"more_clear_headers":      "use response_headers",
 	"limit_conn":              "use circuit_breaker or rate_limit",

@@ -1,6 +1,7 @@
 package nginx
 
 import (
+	"fmt"
 	"net/http"
 	"regexp"
 	"slices"
@@ -148,7 +149,9 @@ func (r request) slashRedirects(all []location) (rules []model.Rule) {
 			action = inner.withHeaders(&model.Action{Redirect: &model.Redirect{To: to, Status: http.StatusMovedPermanently}})
 		}
 		at := model.Position{File: l.File, Line: l.Line}
-		rules = append(rules, model.Rule{At: at, When: model.Path(model.Decoded.Exact(bare)), Do: action})
+		rules = append(rules, model.Rule{
+			At: at, Name: inner.routeName(), When: model.Path(model.Decoded.Exact(bare)), Do: action,
+		})
 	}
 	return rules
 }
@@ -178,7 +181,19 @@ func (r request) handle() (rules []model.Rule) {
 	return append(rules, r.script(r.block.Block, request.content)...)
 }
 
-func (r request) do(a *model.Action) []model.Rule { return []model.Rule{{At: r.block.Position, Do: a}} }
+func (r request) do(a *model.Action) []model.Rule {
+	return []model.Rule{{At: r.block.Position, Name: r.routeName(), Do: a}}
+}
+
+// routeName returns the server's first name and the start of the location's path.
+func (r request) routeName() string {
+	host := "default"
+	if hosts, _ := r.server.hosts(); hosts != nil {
+		host = hosts[0]
+	}
+	path, _, _ := strings.Cut(locationOf(r.block).path, "(?!") // the route does not match what follows
+	return fmt.Sprintf("%.64s %.24s", host, path)
+}
 
 func (r request) close(d *directive, message string) []model.Rule {
 	return []model.Rule{r.Close(d.Position, "%s: %s", d, message)}

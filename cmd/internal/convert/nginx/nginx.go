@@ -83,6 +83,7 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 		s.rules = slices.Concat(c.tls(s), c.unsupported(s.Block), r.script(s.Block, request.locations))
 	}
 	c.Rules = append(c.unsupported(http.block), c.selectServer()...)
+	c.prepareACME()
 	for _, d := range streams {
 		c.stream(d)
 	}

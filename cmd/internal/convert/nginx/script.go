@@ -78,7 +78,7 @@ func (r *request) ifBlock(d *directive, next func(request) []model.Rule) model.R
 			r.assign(own.Arg(0), nil)
 		case own.Name == "rewrite":
 			r.groups = nil
-		case own.Name == "add_header":
+		case own.Name == "add_header" || own.Name == "expires":
 			r.Listf(own.Position, "%s: conditional headers are not converted: use cors, or a route with this condition", own)
 		}
 		if model.OneOf(own.Name, "proxy_pass grpc_pass if "+applications) {

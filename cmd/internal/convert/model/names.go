@@ -1,0 +1,34 @@
+package model
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// punctuation matches all but letters, digits and single dots, so that names need no shell quoting.
+var punctuation = regexp.MustCompile(`[^[:alnum:]]{2,}|[^[:alnum:].]`)
+
+// routeNames holds the names that are in use.
+type routeNames map[string]bool
+
+// add returns a unique name for a route, or "" if its rule has none.
+func (used routeNames) add(r *route) string {
+	base := r.name
+	switch {
+	case base == "":
+		return ""
+	case r.action.Redirect != nil:
+		base += " redirect"
+	case r.action.Respond != nil:
+		base += fmt.Sprint(" ", r.action.status())
+	}
+	base = strings.Trim(punctuation.ReplaceAllString(base, "-"), "-.")
+
+	name := base
+	for n := 2; used[name]; n++ {
+		name = fmt.Sprint(base, "-", n)
+	}
+	used[name] = true
+	return name
+}
