@@ -213,9 +213,9 @@ func (r *run) describe(report ingress.Report, translated *translate.Result) Ingr
 			result.Result = Differs
 		}
 	}
-	if r.installed == nil && r.usesExternalName(in) {
-		result.Notes = append(result.Notes,
-			"an ExternalName Service is served only with the chart value ingress.externalNames")
+	if service := r.externalNameService(in); r.installed == nil && service != "" {
+		result.Notes = append(result.Notes, "the ExternalName Service "+service+
+			" is served only with the chart value ingress.externalNames")
 	}
 
 	name := types.NamespacedName{Namespace: in.Namespace, Name: in.Name}

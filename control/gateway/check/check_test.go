@@ -92,6 +92,46 @@ func TestResults(t *testing.T) {
 		"externalNames: true", "lack ingress.nginxConfig", "type: ClusterIP", "default settings are assumed")
 }
 
+func TestMessagesNameTheirSubject(t *testing.T) {
+	const (
+		basic   = "@auth-type: basic, @auth-secret: "
+		objects = `
+---
+apiVersion: v1
+kind: List
+items: # "ann:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=" and "s3cret"
+  - {apiVersion: v1, kind: Secret, metadata: {name: weak}, data: {auth: YW5uOntTSEF9cVVxUDVjeXhtNlljVEFoejA1SHBoNWd2dTlNPQ==}}
+  - {apiVersion: v1, kind: Secret, metadata: {name: bad}, data: {auth: czNjcmV0, ca.crt: czNjcmV0}}
+  - {apiVersion: v1, kind: Secret, metadata: {name: empty}}
+  - {apiVersion: v1, kind: ConfigMap, metadata: {name: headers}, data: {X-B: s3cret, X-A: s3cret}}
+  - {apiVersion: v1, kind: ConfigMap, metadata: {namespace: other, name: headers}, data: {s3cret: a}}
+  - {apiVersion: v1, kind: Service, metadata: {name: a}, spec: {ports: [{port: 80}]}}
+  - {apiVersion: v1, kind: Service, metadata: {name: b}, spec: {type: ExternalName, externalName: example.com}}`
+	)
+	for annotations, want := range map[string]string{
+		basic + "weak":            "the Secret default/weak, line 1: weak SHA-1 hash",
+		basic + "bad":             "the Secret default/bad, line 1",
+		basic + "empty":           "the Secret default/empty has no key auth",
+		basic + "other/users":     "the Secret other/users is in another namespace",
+		"@auth-tls-secret: bad":   "the Secret default/bad",
+		"@auth-tls-secret: empty": "the Secret default/empty has no key ca.crt",
+		"@backend-protocol: HTTPS, @proxy-ssl-secret: bad, @proxy-ssl-verify: 'on'": "the Secret default/bad",
+		"@custom-headers: headers":       "lacks X-A, X-B of the ConfigMap default/headers",
+		"@custom-headers: other/headers": "lacks a key of the ConfigMap other/headers",
+		"@default-backend: absent":       `no Service "absent"`,
+		"@server-alias: '*.a.example'":   "the wildcard *.a.example",
+		"@auth-type: digest":             `not "digest"`,
+	} {
+		_, text := runOn(t, manifest("a", "nginx", annotations)+manifest("b", "nginx", "")+objects)
+		expectText(t, text, want, "the ExternalName Service b ")
+		for _, secret := range []string{"s3cret", "qUqP5", "sha256"} {
+			if strings.Contains(text, secret) {
+				t.Errorf("%s: the output contains %q:\n%s", annotations, secret, text)
+			}
+		}
+	}
+}
+
 func TestInstallation(t *testing.T) {
 	report, text := runOn(t, manifest("a", "nginx", "@ssl-passthrough: 'true'")+manifest("b",
 		"nginx", "@enable-modsecurity: 'false'")+

@@ -92,7 +92,10 @@ func (r *run) configMapName(c *controller) string {
 	return ""
 }
 
-func (r *run) usesExternalName(in *networkingv1.Ingress) bool {
+func (r *run) usesExternalName(in *networkingv1.Ingress) bool { return r.externalNameService(in) != "" }
+
+// externalNameService returns the name of an Ingress's first ExternalName Service, or "".
+func (r *run) externalNameService(in *networkingv1.Ingress) string {
 	backends := []*networkingv1.IngressBackend{in.Spec.DefaultBackend}
 	for _, rule := range in.Spec.Rules {
 		if rule.HTTP != nil {
@@ -101,13 +104,16 @@ func (r *run) usesExternalName(in *networkingv1.Ingress) bool {
 			}
 		}
 	}
-	return slices.ContainsFunc(backends, func(b *networkingv1.IngressBackend) bool {
+	for _, b := range backends {
 		if b == nil || b.Service == nil {
-			return false
+			continue
 		}
 		service, ok := r.objects.lookup("Service", in.Namespace, b.Service.Name).(*corev1.Service)
-		return ok && service.Spec.Type == corev1.ServiceTypeExternalName
-	})
+		if ok && service.Spec.Type == corev1.ServiceTypeExternalName {
+			return service.Name
+		}
+	}
+	return ""
 }
 
 var (

@@ -68,16 +68,17 @@ func (s *server) addHost() {
 
 func (s *server) readMembers(served []*conversion) {
 	s.tls = s.wildcardTLS || s.source != "" && hasTLS(s.members)
+	var authOwner *conversion
 	for _, c := range served {
 		if c.annotations.Canary != nil {
 			s.canaries = append(s.canaries, c)
 		}
 		hasPaths := len(c.paths[s.source]) > 0
 		if auth := c.annotations.ClientAuth; auth != nil && s.clientAuth == nil && hasPaths {
-			s.clientAuth = auth
+			s.clientAuth, authOwner = auth, c
 		} else if auth != nil && s.clientAuth != nil && auth.Key != s.clientAuth.Key {
-			s.warnf(c, ReasonConflict, "auth-tls-secret is not used for %s: an older Ingress "+
-				"also has it", s.displayName())
+			s.warnf(c, ReasonConflict, "auth-tls-secret is not used for %s: the older Ingress %s "+
+				"also has it", s.displayName(), nameOf(authOwner.in))
 		}
 		if c.annotations.WWWRedirect && hasPaths && s.www == nil {
 			s.www = c

@@ -207,3 +207,15 @@ func TestChangeKeepsTheRoutesOfOtherIngresses(t *testing.T) {
 		}
 	})
 }
+
+func TestClientAuthConflictNamesTheOlderIngress(t *testing.T) {
+	c := newNginxCluster(t)
+	c.services("ns/app")
+	for _, name := range []string{"first", "second"} {
+		c.data("ns/"+name, map[string][]byte{"ca.crt": certtest.New(t).PEM})
+		c.annotated(name, rules(rule("a.com", "Prefix /"+name+" app")), "auth-tls-secret=ns/"+name)
+	}
+	c.serve()
+
+	c.expectWarnings("ns/second Conflict the older Ingress ns/first")
+}

@@ -58,32 +58,32 @@ func (b *builder) addBasicAuth() {
 		return
 	}
 	if b.text("auth-type") != "basic" {
-		b.refuse("auth-type", "only basic is supported")
+		b.refuse("auth-type", "only basic is supported, not %s", visible.Quote(b.text("auth-type")))
 		return
 	}
-	data, ok := b.secret("auth-secret")
+	secret, ok := b.secret("auth-secret")
 	if !ok || b.isBelow(b.settings.noAuth) {
 		return
 	}
 
-	users := data["auth"]
+	users := secret.Data["auth"]
 	switch b.text("auth-secret-type") {
 	case "", "auth-file":
 		if users == nil {
-			b.refuse("auth-secret", "the Secret has no key auth")
+			b.refuse("auth-secret", "the Secret %s has no key auth", nameOf(secret))
 			return
 		}
 	case "auth-map":
 		users = nil
-		for _, user := range slices.Sorted(maps.Keys(data)) {
-			users = fmt.Appendf(users, "%s:%s\n", user, data[user])
+		for _, user := range slices.Sorted(maps.Keys(secret.Data)) {
+			users = fmt.Appendf(users, "%s:%s\n", user, secret.Data[user])
 		}
 	default:
 		b.refuse("auth-secret-type", "must be auth-file or auth-map")
 	}
 
 	basic := b.section("auth", "basic")
-	basic["users_file"] = addFile(b.route.files, withoutRepeatedUsers(users))
+	basic["users_file"] = b.addFile(b.route.files, secret, withoutRepeatedUsers(users))
 	if realm := b.text("auth-realm"); realm != "" {
 		basic["realm"] = realm
 	}
@@ -131,7 +131,7 @@ func (b *builder) addForwardAuth() {
 		return
 	}
 	if method := get("auth-method"); method != "" && method != "GET" {
-		b.refuse(prefix+"auth-method", "only GET is supported")
+		b.refuse(prefix+"auth-method", "only GET is supported, not %s", visible.Quote(method))
 	}
 
 	forward := b.section("auth", "forward")
@@ -321,7 +321,7 @@ func (b *builder) origins() (origins []string) {
 			b.remark(name, "the invalid origin %s is ignored, as by ingress-nginx", visible.Quote(origin))
 			continue
 		case strings.Contains(origin, "*"):
-			b.differ(name, "a wildcard matches subdomains at any depth")
+			b.differ(name, "the wildcard %s matches subdomains at any depth", origin)
 		}
 		origins = append(origins, origin)
 	}

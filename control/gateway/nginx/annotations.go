@@ -52,6 +52,7 @@ type Annotations struct {
 	settings      *Settings
 	lookup        Lookup
 	own, defaults map[string]string // by name without Prefix
+	sources       translate.Sources
 }
 
 // Read reads the annotations of an Ingress. Unless the settings enable them, any annotation is a
@@ -59,6 +60,7 @@ type Annotations struct {
 func Read(in *networkingv1.Ingress, s *Settings, lookup Lookup) *Annotations {
 	a := &Annotations{
 		ingress: in, settings: s, lookup: lookup, own: map[string]string{}, defaults: s.defaults,
+		sources: translate.Sources{},
 	}
 	for name, value := range in.Annotations {
 		if name, ok := strings.CutPrefix(name, Prefix); ok {
@@ -239,8 +241,8 @@ func (a *Annotations) object(name, kind string, anyNamespace bool) metav1.Object
 		return nil
 	}
 	if namespace != a.ingress.Namespace && !anyNamespace && !a.settings.crossNamespace {
-		a.refuse(name, "a %s of another namespace requires the global setting "+
-			"allow-cross-namespace-resources", kind)
+		a.refuse(name, "the %s %s/%s is in another namespace, which requires the global setting "+
+			"allow-cross-namespace-resources", kind, namespace, objectName)
 		return nil
 	}
 
@@ -254,22 +256,25 @@ func (a *Annotations) object(name, kind string, anyNamespace bool) metav1.Object
 	return o
 }
 
-// secret returns the data of the Secret that an annotation names, as [Annotations.object] does.
-func (a *Annotations) secret(name string) (data map[string][]byte, ok bool) {
+// secret returns the Secret that an annotation names, as [Annotations.object] does.
+func (a *Annotations) secret(name string) (*corev1.Secret, bool) {
 	secret, ok := a.object(name, "Secret", false).(*corev1.Secret)
 	if !ok {
 		return nil, false
 	}
 	if translate.IsReservedSecret(secret) {
-		a.refuse(name, "the Secret belongs to a Gateway or a service account")
+		a.refuse(name, "the Secret %s belongs to a Gateway or a service account", nameOf(secret))
 		return nil, false
 	}
-	return secret.Data, true
+	return secret, true
 }
 
+func nameOf(o metav1.Object) string { return o.GetNamespace() + "/" + o.GetName() }
+
 // addFile adds a file under a name that is unique to its content, and returns the name.
-func addFile(files map[string][]byte, content []byte) string {
+func (a *Annotations) addFile(files map[string][]byte, source *corev1.Secret, content []byte) string {
 	name := translate.FileName(content)
 	files[name] = content
+	a.sources[name] = nameOf(source)
 	return name
 }

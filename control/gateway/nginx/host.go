@@ -30,7 +30,7 @@ func (a *Annotations) readAliases() {
 			continue
 		}
 		if wildcard {
-			a.differ(name, "a wildcard matches only one label")
+			a.differ(name, "the wildcard %s matches only one label", alias)
 		}
 		a.Aliases = append(a.Aliases, alias)
 	}
@@ -100,12 +100,12 @@ func (a *Annotations) readClientAuth() {
 	if a.has("auth-tls-error-page") {
 		a.differ("auth-tls-error-page", "without a valid certificate, the handshake fails instead")
 	}
-	data, ok := a.secret(name)
+	secret, ok := a.secret(name)
 	if !ok {
 		return
 	}
-	if len(data["ca.crt"]) == 0 {
-		a.refuse(name, "the Secret has no key ca.crt")
+	if len(secret.Data["ca.crt"]) == 0 {
+		a.refuse(name, "the Secret %s has no key ca.crt", nameOf(secret))
 		return
 	}
 
@@ -116,7 +116,7 @@ func (a *Annotations) readClientAuth() {
 	}
 	files := map[string][]byte{}
 	if mode != "off" {
-		entry["ca_file"] = addFile(files, data["ca.crt"])
+		entry["ca_file"] = a.addFile(files, secret, secret.Data["ca.crt"])
 	}
 	if mode == "unverified" {
 		a.differ("auth-tls-verify-client",
@@ -124,8 +124,8 @@ func (a *Annotations) readClientAuth() {
 	}
 	if mode == "require" || mode == "request" {
 		entry["verify_depth"] = max(1, a.int("auth-tls-verify-depth", 1))
-		if crl := data["ca.crl"]; len(crl) > 0 {
-			entry["crl_file"] = addFile(files, crl)
+		if crl := secret.Data["ca.crl"]; len(crl) > 0 {
+			entry["crl_file"] = a.addFile(files, secret, crl)
 		}
 	}
 	if a.bool("auth-tls-pass-certificate-to-upstream", false) {
@@ -134,7 +134,8 @@ func (a *Annotations) readClientAuth() {
 
 	a.ClientAuth = &ClientAuth{subject: a.text("auth-tls-match-cn")}
 	var err error
-	if a.ClientAuth.IngressClientAuth, err = translate.NewIngressClientAuth(entry, files); err != nil {
+	a.ClientAuth.IngressClientAuth, err = translate.NewIngressClientAuth(entry, files, a.sources)
+	if err != nil {
 		a.refuse(name, "%v", err)
 	}
 	if _, err := regexp.Compile(a.ClientAuth.subject); err != nil ||

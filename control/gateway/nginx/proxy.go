@@ -184,20 +184,22 @@ func (b *builder) originateTLS() {
 		}
 		return
 	}
-	data, ok := b.secret(name)
+	secret, ok := b.secret(name)
 	if !ok {
 		return
 	}
 
 	r.ownTLS = true
+	data := secret.Data
 	if cert, key := data[corev1.TLSCertKey], data[corev1.TLSPrivateKeyKey]; len(cert) > 0 && len(key) > 0 {
-		tls["cert_file"], tls["key_file"] = addFile(r.files, cert), addFile(r.files, key)
+		tls["cert_file"] = b.addFile(r.files, secret, cert)
+		tls["key_file"] = b.addFile(r.files, secret, key)
 	}
 	if serverName := b.text("proxy-ssl-name"); serverName != "" {
 		tls["server_name"] = serverName
 	}
 	if b.text("proxy-ssl-verify") == "on" && len(data["ca.crt"]) > 0 {
-		tls["ca_file"] = addFile(r.files, data["ca.crt"])
+		tls["ca_file"] = b.addFile(r.files, secret, data["ca.crt"])
 		delete(tls, "insecure_skip_verify")
 	}
 }
@@ -265,11 +267,12 @@ func (b *builder) addBackup() {
 	}
 	service, ok := b.lookup("Service", b.ingress.Namespace, b.text(name)).(*corev1.Service)
 	if !ok || len(service.Spec.Ports) == 0 || service.Spec.Type == corev1.ServiceTypeExternalName {
-		b.remark(name, "ignored, because there is no such Service with a port and endpoints")
+		b.remark(name, "ignored, because there is no Service %s with a port and endpoints",
+			visible.Quote(b.text(name)))
 		return
 	}
 	b.route.backup = Backend(service, service.Spec.Ports[0])
-	b.differ(name, "the Service gets the request without X-Code and similar headers")
+	b.differ(name, "the Service %s gets the request without X-Code and similar headers", service.Name)
 }
 
 // Backend returns the entry of a route's backends for a port of a Service.

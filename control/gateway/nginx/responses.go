@@ -1,6 +1,7 @@
 package nginx
 
 import (
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -124,11 +125,23 @@ func (b *builder) addCustomHeaders() {
 	if !ok {
 		return
 	}
-	for header, text := range source.Data {
-		if !slices.Contains(b.settings.responseHeaders, header) {
-			b.refuse(name, "a key of the ConfigMap is not in the setting global-allowed-response-headers")
-			return
+
+	var denied []string
+	for _, header := range slices.Sorted(maps.Keys(source.Data)) {
+		if slices.Contains(b.settings.responseHeaders, header) {
+			b.section("response_headers", "set")[header] = options{"literal": source.Data[header]}
+		} else {
+			denied = append(denied, header)
 		}
-		b.section("response_headers", "set")[header] = options{"literal": text}
 	}
+	if denied == nil {
+		return
+	}
+
+	headers := strings.Join(denied, ", ")
+	if source.Namespace != b.ingress.Namespace && !b.settings.crossNamespace {
+		headers = "a key" // Events must not list the keys of any namespace's ConfigMaps
+	}
+	b.refuse(name, "the global setting global-allowed-response-headers lacks %s of the ConfigMap %s",
+		headers, nameOf(source))
 }

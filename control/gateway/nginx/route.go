@@ -32,6 +32,7 @@ type Location struct {
 type Route struct {
 	options options
 	files   map[string][]byte
+	sources translate.Sources
 	// backend is nil if the route has its own response. protocol holds further keys of each backend.
 	backend, backup, protocol options
 	ownTLS                    bool // the backend's TLS settings come from a Secret
@@ -53,7 +54,7 @@ type builder struct {
 
 // Route translates the annotations for one location.
 func (a *Annotations) Route(l Location) *Route {
-	r := &Route{options: options{}, files: map[string][]byte{}, protocol: options{}}
+	r := &Route{options: options{}, files: map[string][]byte{}, sources: a.sources, protocol: options{}}
 	b := &builder{Annotations: a, Location: l, route: r}
 	if regex, err := regexp.Compile(l.Regex); err == nil {
 		b.groups = regex.NumSubexp()
@@ -115,7 +116,7 @@ type Host struct {
 
 // Actions returns the routes of the location in order. Only the last has no conditions.
 func (r *Route) Actions(h Host) []translate.IngressAction {
-	main := translate.IngressAction{Options: maps.Clone(r.options), Files: r.files}
+	main := translate.IngressAction{Options: maps.Clone(r.options), Files: r.files, Sources: r.sources}
 	https := maps.Clone(r.https)
 	if status := cmp.Or(r.redirect, r.redirectIfTLS); r.redirect != 0 || status != 0 && h.TLS {
 		https["redirect"] = status

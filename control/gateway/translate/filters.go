@@ -224,6 +224,7 @@ func corsOptions(f *gatewayv1.HTTPCORSFilter) mapping {
 type routePolicy struct {
 	options    mapping
 	files      map[string][]byte
+	sources    Sources
 	unresolved *problem
 }
 
@@ -237,7 +238,8 @@ func (s *snapshot) routePolicy(key objectKey) routePolicy {
 		if source == nil {
 			return routePolicy{unresolved: problemf(invalid, "%s does not exist", key)}
 		}
-		options, files, err := policyOptions(source, func(name string) *corev1.Secret {
+		sources := Sources{}
+		options, files, err := policyOptions(source, sources, func(name string) *corev1.Secret {
 			return get[*corev1.Secret](s, objectKey{kindSecret, key.namespace, name})
 		}, func(name string) *corev1.Service {
 			return get[*corev1.Service](s, objectKey{kindService, key.namespace, name})
@@ -245,6 +247,6 @@ func (s *snapshot) routePolicy(key objectKey) routePolicy {
 		if err != nil {
 			return routePolicy{unresolved: problemf(invalid, "%s: %s", key, err)}
 		}
-		return routePolicy{options: options, files: files}
+		return routePolicy{options: options, files: files, sources: sources}
 	})
 }

@@ -44,6 +44,7 @@ type IngressRule struct {
 type IngressAction struct {
 	Conditions, Options Options
 	Files               map[string][]byte
+	Sources             Sources
 	// Service, if set, is resolved like a backendRef, and replaces Options.
 	Service *gatewayv1.BackendObjectReference
 }
@@ -77,10 +78,11 @@ type IngressClientAuth struct {
 }
 
 // NewIngressClientAuth validates the keys of an entry of ssl.client_auth.
-func NewIngressClientAuth(options Options, files map[string][]byte) (IngressClientAuth, error) {
+func NewIngressClientAuth(options Options, files map[string][]byte, sources Sources,
+) (IngressClientAuth, error) {
 	entry := IngressClientAuth{Key: pairs(options), Bytes: totalSize(files), options: options, files: files}
 	text := "ssl: {client_auth: [" + flow(options) + "]}"
-	return entry, withoutFileNames(check(text, "ssl.client_auth[0]", files))
+	return entry, sources.describeError(check(text, "ssl.client_auth[0]", files))
 }
 
 // CheckClientAddress validates the settings that determine a client's address.
@@ -96,7 +98,7 @@ func CheckIngressActions(regex string, actions []IngressAction) error {
 	}
 	for _, a := range actions {
 		if err := checkRoute(path+pairs(a.Conditions)+pairs(a.Options), a.Files); err != nil {
-			return withoutFileNames(err)
+			return a.Sources.describeError(err)
 		}
 	}
 	return nil
@@ -156,7 +158,7 @@ func (c *compiler) addIngressRule(rule *IngressRule) {
 		}
 		problems := parseRoute(m.keys(false)+m.action.keys.Value(), b.files)
 		err = cmp.Or(err, firstError(problems, routePath))
-		warnings = append(warnings, ruleWarnings(problems)...)
+		warnings = append(warnings, ruleWarnings(problems, a.Sources)...)
 		matches = append(matches, m)
 	}
 

@@ -35,9 +35,10 @@ var deniedOptions = map[string]string{
 	"strip_path": "a URLRewrite filter",
 }
 
-// policyOptions returns the route options in a ConfigMap, and the files that they reference. secret and service return
-// an object of the ConfigMap's namespace, or nil. The error never contains a password, key or hash.
-func policyOptions(cm *corev1.ConfigMap, secret func(name string) *corev1.Secret,
+// policyOptions returns the route options in a ConfigMap, and the files that they reference, which it adds to
+// sources. secret and service return an object of the ConfigMap's namespace, or nil. The error never contains
+// a password, key or hash.
+func policyOptions(cm *corev1.ConfigMap, sources Sources, secret func(name string) *corev1.Secret,
 	service func(name string) *corev1.Service) (options map[string]any, files map[string][]byte, err error) {
 	tree, err := policyTree(cm)
 	if err != nil {
@@ -56,6 +57,7 @@ func policyOptions(cm *corev1.ConfigMap, secret func(name string) *corev1.Secret
 	files = make(map[string][]byte)
 	for _, v := range fileValues {
 		content := contents[v.Node.Value]
+		sources[fileName(content)] = cm.Namespace + "/" + path.Dir(v.Node.Value)
 		v.Node.Value = fileName(content) + path.Ext(v.Node.Value) // the extension is an error page's type
 		files[v.Node.Value] = content
 	}

@@ -35,7 +35,7 @@ var policySecrets = map[string]*corev1.Secret{
 func readPolicy(cm corev1.ConfigMap) (map[string]any, map[string][]byte, error) {
 	cm.Namespace = "shop"
 	services := map[string]*corev1.Service{"login": {}, "alias": {Spec: corev1.ServiceSpec{Type: corev1.ServiceTypeExternalName}}}
-	return policyOptions(&cm, func(name string) *corev1.Secret { return policySecrets[name] },
+	return policyOptions(&cm, Sources{}, func(name string) *corev1.Secret { return policySecrets[name] },
 		func(name string) *corev1.Service { return services[name] })
 }
 

@@ -92,6 +92,7 @@ type ruleBuilder struct {
 	timeouts mapping // those that the rule or a policy sets
 	redirect *redirect
 	files    map[string][]byte
+	sources  Sources // of the policies' files
 	// policyBytes is the size of the policies' options.
 	policyBytes int
 	// unavailable is set if a policy is missing or invalid.
@@ -101,6 +102,7 @@ type ruleBuilder struct {
 func (c *compiler) newRule(index int, name *gatewayv1.SectionName) *ruleBuilder {
 	b := &ruleBuilder{
 		compiler: c, label: "rule " + strconv.Itoa(index), options: mapping{}, timeouts: mapping{}, files: map[string][]byte{},
+		sources: Sources{},
 	}
 	if name != nil {
 		b.label += " (" + string(*name) + ")"
@@ -167,7 +169,7 @@ func (c *compiler) addRule(index int, rule *gatewayv1.HTTPRouteRule) {
 			redirect := serve.redirect.keys(&port{number: 65535, secure: true})
 			problems := parseRoute(m.keys(false)+serve.keys.Value()+redirect, b.files)
 			err = firstError(problems, routePath)
-			warnings = append(warnings, ruleWarnings(problems)...)
+			warnings = append(warnings, ruleWarnings(problems, b.sources)...)
 		}
 		if m.name, m.action = name, serve; i > 0 {
 			m.name += "/" + strconv.Itoa(i)
@@ -297,6 +299,7 @@ func (b *ruleBuilder) addPolicy(ref *gatewayv1.LocalObjectReference) error {
 		}
 	}
 	maps.Copy(b.files, policy.files)
+	maps.Copy(b.sources, policy.sources)
 	b.policyBytes += len(pairs(policy.options))
 	return nil
 }

@@ -10,23 +10,36 @@ import (
 )
 
 // quotedFileName matches a [fileName] in a message.
-var quotedFileName = regexp.MustCompile(`"sha256-[0-9a-f]+[^"]*"`)
+var quotedFileName = regexp.MustCompile(`"(sha256-[0-9a-f]+)[^"]*"`)
 
-// withoutFileNames removes the hashes of secret files from an error, which may be nil.
-func withoutFileNames(err error) error {
+// Sources maps each [FileName] to the Secret that has its content, as NAMESPACE/NAME.
+type Sources map[string]string
+
+// describe replaces the file names in a message, which are hashes of secrets, with their sources.
+func (s Sources) describe(message string) string {
+	return quotedFileName.ReplaceAllStringFunc(message, func(quoted string) string {
+		if secret := s[quotedFileName.FindStringSubmatch(quoted)[1]]; secret != "" {
+			return "the Secret " + secret
+		}
+		return "the file"
+	})
+}
+
+// describeError is like describe for an error, which may be nil.
+func (s Sources) describeError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return errors.New(quotedFileName.ReplaceAllString(err.Error(), "the file"))
+	return errors.New(s.describe(err.Error()))
 }
 
 // ruleWarnings returns the parser's warnings about a route that the author of its rule can act on.
-func ruleWarnings(problems config.Problems) (warnings []string) {
+func ruleWarnings(problems config.Problems, sources Sources) (warnings []string) {
 	for _, p := range problems {
 		key, ofRoute := strings.CutPrefix(p.Path, routePath+".")
 		// The other two depend on listeners, hosts and trusted proxies, which the parsed route lacks.
 		if p.Warning && ofRoute && key != "redirect" && key != "clients" {
-			warnings = append(warnings, key+": "+quotedFileName.ReplaceAllString(p.Message, "the file"))
+			warnings = append(warnings, key+": "+sources.describe(p.Message))
 		}
 	}
 	return warnings
