@@ -123,7 +123,8 @@ func (c *Control) assembleDeploy(ledger *traffic.Ledger) {
 	do.MovedToLocalCA = func(next *model.Resources) []string { return c.Issuer.MovedToLocalCA(next) }
 	do.PrepareCertificates = func(ctx context.Context, next *model.Resources, team string,
 		dryRun bool) ([]string, error) {
-		return c.Issuer.PrepareLocal(ctx, next, team, dryRun)
+		warnings, err := c.Issuer.PrepareLocal(ctx, next, team, dryRun)
+		return append(warnings, c.Issuer.LapseWarnings(next, team)...), err
 	}
 	c.Rollouts = apply.NewRollouts(do, c.activator, c.Waves)
 	c.Deploys.Assertions = c.Rollouts.Assertions
@@ -214,7 +215,7 @@ func (c *Control) certNotes() (notes []string) {
 	if problem := c.dnsPublisher.Problem(); problem != "" {
 		notes = append(notes, "DNS: "+problem)
 	}
-	for _, note := range []string{c.Certificates.Note(), c.Issuer.Note()} {
+	for _, note := range []string{c.Certificates.Note(), c.Issuer.Note(), c.Issuer.LapseNote()} {
 		if note != "" {
 			notes = append(notes, note)
 		}

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/teams"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -83,13 +85,94 @@ func TestExpiringCertificatesAreReported(t *testing.T) {
 
 func TestIssuedCertificatesAreListed(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		c, pair := start(t, optionsFor(t.TempDir())), certtest.New(t).Issue(t, "a.example")
+		c := start(t, optionsFor(t.TempDir()))
 		join(t, c, &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "n2", IgnoreIssued: true})
-		value, err := proto.Marshal(&fleetv1.IssuedCertificate{Names: []string{"a.example"}, ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM})
-		if err != nil {
-			t.Fatal(err)
-		}
-		putEntry(t, c, "certificate/a.example", string(value))
+		storeCertificate(t, c, "a.example")
 		testenv.Eventually(t, "n1 serves it", func() bool { return certificateLines(c) == "a.example acme valid n1" })
 	})
+}
+
+func TestWarnsOfCertificatesThatAreServedButNotRenewed(t *testing.T) {
+	const (
+		acme     = "acme: {directory: 'https://127.0.0.1:1/', hosts: [other.example.com]}"
+		listed   = "acme: {directory: 'https://127.0.0.1:1/', hosts: [other.example.com, a.example.com]}"
+		local    = "local_ca: true"
+		anyHost  = "port: 1"
+		named    = "port: 1, hosts: [a.example.com]"
+		wildcard = "port: 1, hosts: ['*.example.com']"
+		toHosts  = " still serves it over HTTPS (to keep it, list the name in ssl.acme.hosts)"
+	)
+	config := func(route, ssl string) Document {
+		return Document{Data: fmt.Appendf(nil, "server: {http_port: 80, reverse_proxy: [{name: app, %s}, "+
+			"{name: b, hosts: [b.test], port: 1}]}\nssl: {enabled: true, %s}", route, ssl)}
+	}
+
+	for name, tt := range map[string]struct {
+		before, after Document
+		want          string
+	}{
+		"removed from acme.hosts": {config(anyHost, listed), config(anyHost, acme), "a route without hosts" + toHosts},
+		"route loses its hosts":   {config(named, acme), config(anyHost, acme), "a route without hosts" + toHosts},
+		"replaced by a wildcard":  {config(named, acme), config(wildcard, acme), "a route for *.example.com" + toHosts},
+		"acme is removed": {
+			config(named, acme), config(named, local),
+			"a route for a.example.com still serves it over HTTPS (to keep it, restore ssl.acme)",
+		},
+		"moved to acme.hosts": {config(named, acme), config(anyHost, listed), ""},
+		"route is removed":    {config(named, acme), config("port: 1, hosts: [c.example.com]", acme), ""},
+		"only a 404 remains":  {config(named, acme), config("respond: {status: 404}", acme), ""},
+		"only HTTP remains":   {config(named, acme), config(named+", listeners: [http]", acme), ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
+				c := start(t, optionsFor(t.TempDir()))
+				mustApply(t, c, tt.before)
+				storeCertificate(t, c, "a.example.com")
+
+				warnings := warningsOf(t, c, tt.after)
+				for source, text := range map[string]string{
+					"warnings": warnings, "note": c.Issuer.LapseNote(), "row": c.Certificates.List()[0].GetReason(),
+				} {
+					_, got, _ := strings.Cut(text, "no longer renewed, although ")
+					if got, _, _ = strings.Cut(got, ";"); got != tt.want {
+						t.Errorf("%s = %q, want the reason %q", source, text, tt.want)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestTeamIsWarnedOnlyAboutItsOwnRoutes(t *testing.T) {
+	for hosts, want := range map[string]bool{"'*.example.com'": true, "b.example.com": false} {
+		testenv.Bubble(t, func(t *testing.T) {
+			c := start(t, optionsFor(t.TempDir()))
+			mustApply(t, c, Document{Data: []byte("server: {reverse_proxy: [{name: app, port: 1}]}\n" +
+				"ssl: {enabled: true, acme: {directory: 'https://127.0.0.1:1/', hosts: [other.test]}}")})
+			if err := c.Teams.Create(t.Context(), "admin", "shop", teams.Grant{Hosts: []string{"*.example.com"}}); err != nil {
+				t.Fatal(err)
+			}
+			config := func(hosts string) Document {
+				text := "server: {reverse_proxy: [{name: web, host: 10.0.0.1, hosts: [" + hosts + "]}]}"
+				return Document{Team: "shop", Data: []byte(text)}
+			}
+			mustApply(t, c, config("a.example.com"))
+			storeCertificate(t, c, "a.example.com")
+
+			got := warningsOf(t, c, config(hosts))
+			if strings.Contains(got, "(to keep it, list the name in a route's hosts)") != want {
+				t.Errorf("hosts %s: warnings = %q, want one about the certificate: %v", hosts, got, want)
+			}
+		})
+	}
+}
+
+func storeCertificate(t *testing.T, c *Control, name string) {
+	t.Helper()
+	pair := certtest.New(t).Issue(t, name)
+	value, err := proto.Marshal(&fleetv1.IssuedCertificate{Names: []string{name}, ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM})
+	if err != nil {
+		t.Fatal(err)
+	}
+	putEntry(t, c, "certificate/"+name, string(value))
 }

@@ -2,6 +2,7 @@ package model
 
 import (
 	"crypto/x509"
+	"maps"
 	"slices"
 	"strings"
 
@@ -94,4 +95,13 @@ func (r *Resources) UncertifiedHosts(routes map[string]*resourcev1.Route) []stri
 	return slices.DeleteFunc(slices.Compact(hosts), func(host string) bool {
 		return ListsHost(names, host) || slices.Contains(unchecked, host)
 	})
+}
+
+// CertifiedNames returns the sorted names that get a certificate from a file, from ACME or from the local CA.
+// extra is as for [Resources.ACMENames].
+func (r *Resources) CertifiedNames(extra ...string) []string {
+	names := append(r.ACMENames(extra...), r.LocalNames()...)
+	names = slices.AppendSeq(names, maps.Keys(r.fileLeaves()))
+	slices.Sort(names)
+	return slices.Compact(names)
 }

@@ -51,7 +51,7 @@ type Options struct {
 	// MovedToLocalCA returns the names whose ACME certificates next replaces. Only Rollouts uses it.
 	MovedToLocalCA func(next *model.Resources) []string
 	// PrepareCertificates delivers the local CA's certificates for a team's or the cluster's
-	// change. Only Rollouts uses it.
+	// change, and warns of certificates that it drops. Only Rollouts uses it.
 	PrepareCertificates func(ctx context.Context, next *model.Resources, team string,
 		dryRun bool) (warnings []string,
 		err error)

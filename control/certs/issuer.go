@@ -45,6 +45,7 @@ type revisionSettings struct {
 	list     *hostList
 	localCA  []byte // the stored entry
 	settings acme.Settings
+	lapses   func() *lapses // computed on first use
 }
 
 // NewIssuer returns an idle issuer. Before requesting validation of a name, the issuer waits until the challenge
@@ -52,7 +53,7 @@ type revisionSettings struct {
 func NewIssuer(o Options, delivery *nodes.Delivery, publisher *DNSPublisher) *Issuer {
 	i := &Issuer{o: o}
 	i.engine = acme.New(acme.Options{
-		Store: entryStore{o.Store}, Settings: i.settings, Changed: o.Store.Changed,
+		Store: entryStore{o.Store}, Settings: i.settings, Changed: o.Store.Changed, StillServed: i.lapseReason,
 		NodeAddresses: i.nodeAddresses, PublicAddresses: i.publicAddresses, Published: publisher.Published,
 		Delivery:  func(key string) acme.Delivery { return acme.Delivery(delivery.Progress(key)) },
 		UserAgent: "pyserve/" + o.Version, Journal: o.Journal, Logger: o.Logger, Now: o.Now,
@@ -214,7 +215,8 @@ func (i *Issuer) settings() (acme.Settings, bool) {
 			s.List.Names, s.List.Complete = resources.ACMENames(list.names...), list.complete
 		}
 	}
-	i.current.Store(&revisionSettings{active, list, localCA, s})
+	lapses := sync.OnceValue(func() *lapses { return i.activeLapses(active) })
+	i.current.Store(&revisionSettings{active, list, localCA, s, lapses})
 	return s, true
 }
 

@@ -1,6 +1,7 @@
 package acme
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -79,6 +80,9 @@ func (e *Engine) States() []State {
 		case known[name] == unneeded:
 			if s.Reason = "not used by any route"; settings.List != nil {
 				s.Reason = "not in the config or listed by hosts_url"
+			}
+			if e.options.StillServed != nil {
+				s.Reason = cmp.Or(e.options.StillServed(name), s.Reason)
 			}
 			if since := order.GetUnneededSince(); since != nil {
 				s.Reason += "; it will be removed on " + since.AsTime().Add(unusedRetention).Format(time.DateOnly)
