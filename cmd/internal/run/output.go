@@ -85,9 +85,10 @@ func writeLines(out io.Writer, prefix string, lines []string) {
 	}
 }
 
-// urls returns the sorted URLs of the routes' hosts on the node's listeners.
+// urls returns the sorted URLs of the routes' hosts on the node's listeners, with HTTPS first.
 func urls(r *model.Resources, listeners []*fleetv1.ListenerStatus) []string {
 	found, defaults := map[string]bool{}, r.DefaultListeners()
+	certified := r.CertifiedNames()
 	for _, route := range r.Routes {
 		names := route.GetListeners()
 		if len(names) == 0 {
@@ -107,6 +108,9 @@ func urls(r *model.Resources, listeners []*fleetv1.ListenerStatus) []string {
 			} else if l.GetTls() {
 				scheme, implied = "https://", ":443"
 			}
+			if len(hosts) == 0 && scheme == "https://" {
+				hosts = certified // other names would get a certificate error
+			}
 			if len(hosts) == 0 {
 				hosts = []string{host}
 			}
@@ -115,7 +119,16 @@ func urls(r *model.Resources, listeners []*fleetv1.ListenerStatus) []string {
 			}
 		}
 	}
-	return slices.Sorted(maps.Keys(found))
+
+	var secure, other []string
+	for _, url := range slices.Sorted(maps.Keys(found)) {
+		if strings.HasPrefix(url, "https://") {
+			secure = append(secure, url)
+		} else {
+			other = append(other, url)
+		}
+	}
+	return append(secure, other...)
 }
 
 // certificateChanges describes the ACME certificates whose line differs from the one in printed, which it updates.
