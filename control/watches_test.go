@@ -401,6 +401,29 @@ func TestLockoutIsAProblem(t *testing.T) {
 	})
 }
 
+func TestUnprovenRevisionOfATeamMustBeNamed(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		c, _ := startQuiet(t, t.TempDir())
+		applyBriefly(t, c, "port: 1")
+		createTeams(t, c, "blog")
+		mustApply(t, c, teamDocument("blog", "v1", "port: 1"))
+		awaitWatch(t, c, "blog", c.store.Active().Number, operatorv1.RolloutDone)
+
+		const abort = operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
+		_, err := c.Rollouts.Watches.Change(t.Context(), "admin", "", abort)
+		if err == nil || !strings.Contains(err.Error(), "add --team blog") {
+			t.Errorf("without a team: got %v, want an error that names --team", err)
+		}
+		checkRouteNames(t, c, "blog/v1 web")
+
+		if _, err := c.Rollouts.Watches.Change(t.Context(), "admin", "blog", abort); err != nil {
+			t.Fatal(err)
+		}
+		checkRouteNames(t, c, "web")
+	})
+}
+
 func TestTrafficIsRememberedAcrossARestart(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {

@@ -96,6 +96,11 @@ func (w *Watches) Change(
 	promote := action == operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE
 	s := w.Status(team)
 	if s.GetWatch() && (promote || action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT) {
+		// A team's watch that is done can stay open for a long time, so the cluster's owner must name the team.
+		if s.GetTeam() != team && isExtended(w.of(s.GetTeam())) {
+			return nil, fmt.Errorf("%w: revision %d belongs to a team; to act on it, add --team %s",
+				store.ErrInvalid, s.GetRevision(), s.GetTeam())
+		}
 		return w.change(ctx, author, s, promote)
 	}
 	s, err := w.rollouts.waves.ChangeFor(ctx, team, action, nil)
