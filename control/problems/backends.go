@@ -73,7 +73,7 @@ func (u *update) checkRoute(name string, rows []*operatorv1.BackendSummary) {
 
 func (u *update) addRouteDown(route, what, outage string, pool []*operatorv1.BackendSummary) {
 	f := u.outage(RouteDown, Critical, route, what, outage)
-	f.Evidence, f.Command = strings.TrimLeft(outage, ": "), "pyservectl why "+quote(route)
+	f.Evidence, f.Command = strings.TrimLeft(outage, ": "), whyCommand(route)
 	if address := u.drainedEndpoint(pool); address != "" {
 		f.Advice, f.Command = "to end the drain, run", "pyservectl backend undrain "+quote(address)
 	}
@@ -226,7 +226,7 @@ func (u *update) checkEndpoints() {
 		if merged[k] == nil {
 			f.Subject, f.Backend, f.Severity, f.Notice = e.GetAddress(), b.GetAddress(), Warning, true
 			f.Message = messageOf(f.GetTitle(), f.GetEvidence())
-			f.Command = "pyservectl why " + quote(b.GetAddress())
+			f.Command = whyCommand(b.GetAddress())
 			merged[k], f.Requests, all = f, rates.GetErrors(), append(all, f)
 		}
 		merged[k].Routes = append(merged[k].Routes, b.GetRoute())

@@ -229,12 +229,33 @@ func (u *update) nameCause(f *Finding, c *cause) {
 	case c.deploy != nil:
 		f.Service = c.deploy.Service
 		f.Change, f.Undo = u.describeDeploy(c.deploy)
+		u.markRecovered(f, u.backendDeploys[c.deploy.backend()])
 	default:
 		f.Revision = c.revision.GetRevision()
 		f.Change, f.Undo = u.describeRevision(c)
 	}
 
 	f.Message, f.Detail = join(f.GetMessage(), causeText(f)), join(f.GetDetail(), causeText(f))
+}
+
+// markRecovered turns a finding about failures into a notice if they have ended with the withdrawal of a deploy.
+func (u *update) markRecovered(f *Finding, d *Deploy) {
+	what := map[string]string{RouteFailing: "Requests", BackendErrors: "Attempts"}[f.GetKind()]
+	if what == "" || f.GetState() == stateRedirected || d == nil || d.WithdrawnFor == "" {
+		return
+	}
+
+	period := time.Duration(u.recentCounts(f.GetSubject()).seconds) * time.Second
+	ratesIncludeDeploy := u.Now.Sub(d.Ended) <= period+2*snapshotInterval // samples lag
+	old := countsOf(u.memberTraffic(d.Old).GetRates(), u.Traffic.GetSeconds())
+	if !ratesIncludeDeploy || old.failing(noticeRatio) {
+		return
+	}
+
+	f.Severity, f.Notice, f.State = Info, true, StateRecovered
+	f.Title = what + " to " + f.GetSubject() + " failed until the deploy was rolled back"
+	f.Message = ""
+	describe(f)
 }
 
 func causeText(f *Finding) string { return strings.TrimSuffix(f.GetChange()+": "+f.GetUndo(), ": ") }
@@ -269,7 +290,7 @@ func (u *update) describeDeploy(d *Deploy) (text, undo string) {
 }
 
 // describeRevision describes a revision as a cause. undo restores the owner's previous config; it is empty if
-// that config is missing or already active.
+// that config is missing or already active, or if a watch or a running rollout refuses the rollback.
 func (u *update) describeRevision(c *cause) (text, undo string) {
 	text = fmt.Sprint("it began after revision ", c.revision.GetRevision())
 	if len(c.changed) > 0 {
@@ -278,6 +299,13 @@ func (u *update) describeRevision(c *cause) (text, undo string) {
 	flag := teamFlag(c.revision.GetTeam())
 	if u.rollingOut() && u.Rollout.GetRevision() == c.revision.GetRevision() {
 		return text + "; to undo that", "pyservectl rollout abort" + flag
+	}
+
+	isRegressed := func(w *operatorv1.RolloutStatus) bool {
+		return w.GetRevision() == c.revision.GetRevision() && w.RolloutState() == operatorv1.RolloutRegressed
+	}
+	if u.rollingOut() || slices.ContainsFunc(u.Watches, isRegressed) {
+		return text, ""
 	}
 
 	own, at := u.ownRevisions(c.revision)

@@ -153,10 +153,14 @@ func nodeFinding(n *operatorv1.NodeStatus, severity, what string) *Finding {
 		f.State = n.GetState()
 	}
 	if n.NodeState() == operatorv1.NodeDisconnected {
-		f.Advice = "start it or check its log; to remove it permanently, run"
-		f.Command = "pyservectl node revoke " + quote(n.GetName())
+		f.Advice = "start the node on its machine, or check its log there; " + revokeAdvice(n.GetName())
 	}
 	return f
+}
+
+// revokeAdvice is not a finding's command, because revoking a node repairs nothing.
+func revokeAdvice(node string) string {
+	return "only if the machine is permanently gone, run pyservectl node revoke " + quote(node)
 }
 
 func (u *update) checkNodes() {
@@ -217,7 +221,7 @@ func (u *update) checkMissed() {
 			Kind: NodeOutdated, Subject: name, Severity: Warning,
 			Title:    "Node " + name + " has missed " + u.Missed[name],
 			Evidence: "it may still serve what was replaced",
-			Advice:   "reconnect it, or stop it and run", Command: "pyservectl node revoke " + quote(name),
+			Advice:   "start or reconnect the node; " + revokeAdvice(name),
 		})
 	}
 }

@@ -130,7 +130,7 @@ func (u *update) checkErrors() {
 			continue
 		}
 		if c.failing(noticeRatio) {
-			f := failingRequests(c, "requests to "+name, "pyservectl why "+quote(name))
+			f := failingRequests(c, "requests to "+name, whyCommand(name))
 			f.Subject, f.Routes = name, []string{name}
 			if route.GetRespond().GetStatus() >= 500 {
 				f.Severity, f.Notice, f.Evidence = Info, true, "the route is configured to respond with this status"

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -43,9 +44,10 @@ func Incidents(findings []*Finding) (incidents []*Finding) {
 		return i
 	}
 	first, known := map[key]int{}, indexFindings(findings)
+	blamed := blameEndpoints(findings, known)
 	for i, f := range findings {
 		parent[i] = i
-		for _, link := range linksOf(f, known) {
+		for _, link := range linksOf(f, known, blamed) {
 			other, seen := first[link]
 			if !seen {
 				first[link] = i
@@ -101,8 +103,39 @@ func explainsRoute(endpoint *Finding, route string, known map[key]*Finding) bool
 	return effect.GetSince().AsTime().Sub(endpoint.GetSince().AsTime()) <= effectWindow
 }
 
+// blameEndpoints returns the endpoint that explains each route's findings. It chooses only one, so that a route
+// does not merge the outages of its applications: one that the same change has broken, or else the first by address.
+func blameEndpoints(findings []*Finding, known map[key]*Finding) map[string]*Finding {
+	endpoints := slices.DeleteFunc(slices.Clone(findings), func(f *Finding) bool { return f.GetKind() != Endpoint })
+	slices.SortStableFunc(endpoints, func(a, b *Finding) int { return cmp.Compare(a.GetSubject(), b.GetSubject()) })
+
+	blamed := map[string]*Finding{}
+	for _, e := range endpoints {
+		for _, route := range e.GetRoutes() {
+			effect := cmp.Or(known[key{RouteDown, route}], known[key{RouteFailing, route}])
+			isBetter := blamed[route] == nil || !sameChange(blamed[route], effect) && sameChange(e, effect)
+			if isBetter && explainsRoute(e, route, known) {
+				blamed[route] = e
+			}
+		}
+	}
+	return blamed
+}
+
+func sameChange(a, b *Finding) bool {
+	return a.GetRevision() == b.GetRevision() && a.GetService() == b.GetService()
+}
+
+// applicationOf identifies an endpoint's application: its service, or else the set of its routes.
+func applicationOf(endpoint *Finding) string {
+	if backend := endpoint.GetBackend(); backend != endpoint.GetSubject() && model.IsBackendName(backend) {
+		return backend
+	}
+	return strings.Join(endpoint.GetRoutes(), "\n")
+}
+
 // linksOf returns the objects through which a finding shares its cause with other findings.
-func linksOf(f *Finding, known map[key]*Finding) (links []key) {
+func linksOf(f *Finding, known map[key]*Finding, blamed map[string]*Finding) (links []key) {
 	link := func(kind, name string) {
 		if name != "" {
 			links = append(links, key{kind, name})
@@ -119,12 +152,12 @@ func linksOf(f *Finding, known map[key]*Finding) (links []key) {
 	switch f.GetKind() {
 	case Endpoint:
 		link("backend", f.GetSubject())
-		link("replicas", strings.Join(f.GetRoutes(), "\n")) // endpoints with the same routes are one application
+		link("application", applicationOf(f))
 		if known[key{DiscoveryStale, f.GetBackend()}] != nil {
 			link("backend", f.GetBackend())
 		}
 		for _, route := range f.GetRoutes() {
-			if explainsRoute(f, route, known) {
+			if blamed[route] == f {
 				link("route", route)
 			}
 		}
@@ -192,11 +225,11 @@ func merge(group []*Finding) *Finding {
 }
 
 // compareInGroup keeps an incident's title steady while rates vary. Failed attempts come after what clients
-// see, and routes that are equally down are sorted by name.
+// see, a deploy comes before its past failures, and routes that are equally down are sorted by name.
 func compareInGroup(a, b *Finding) int {
 	position := func(f *Finding) (int, string) {
 		switch f.GetKind() {
-		case RouteDown:
+		case RouteDown, Deploying:
 			return 0, f.GetSubject()
 		case BackendErrors:
 			return 2, ""
@@ -225,7 +258,7 @@ func summarize(findings []*Finding) string {
 }
 
 // chooseCommand sets an incident's advice and command. It undoes a change only if that can end all of the
-// incident's problems. A regressed watch has no undo, because it has found the rollback to be harmful.
+// incident's problems.
 func chooseCommand(incident *Finding, group []*Finding) {
 	worst := group[0]
 	if slices.ContainsFunc(group, func(f *Finding) bool {

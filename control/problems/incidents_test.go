@@ -33,6 +33,12 @@ func backendFor(address, state string, routes ...string) (rows []*operatorv1.Bac
 	return rows
 }
 
+func deadService(name, route string) []*operatorv1.BackendSummary {
+	rows := backendFor("service:"+name, "unhealthy", route)
+	rows[0].Endpoints = []*operatorv1.EndpointSummary{{Address: name + ":1", State: "unhealthy"}}
+	return rows
+}
+
 func TestOneIncidentPerCause(t *testing.T) {
 	nodes := func(states ...string) *operatorv1.GetStatusResponse {
 		status := &operatorv1.GetStatusResponse{Revision: 1}
@@ -73,7 +79,7 @@ func TestOneIncidentPerCause(t *testing.T) {
 			State{Backends: backendFor("a:1", "unhealthy", "x", "y"), Status: nodes("ready", "disconnected")},
 			[]string{
 				"Endpoint a:1 is unhealthy | Route x has no healthy backend (also y) | pyservectl why x",
-				"Node n2 is disconnected | pyservectl node revoke n2",
+				"Node n2 is disconnected | ",
 			},
 		},
 		"two applications on a node that fails open": {
@@ -109,6 +115,34 @@ func TestOneIncidentPerCause(t *testing.T) {
 				"Endpoint b:1 is unhealthy | Route y has no healthy backend | pyservectl why y",
 			},
 		},
+		"two applications that share a dead route": {
+			State{Backends: slices.Concat(
+				backendFor("b:1", "unhealthy", "both", "y"), backendFor("a:1", "unhealthy", "both", "x"),
+				backendFor("a:2", "unhealthy", "both", "x"),
+			)},
+			[]string{
+				"Endpoint a:1 is unhealthy (also a:2) | Route both has no healthy backend (also x) | " +
+					"pyservectl why both",
+				"Endpoint b:1 is unhealthy | Route y has no healthy backend | pyservectl why y",
+			},
+		},
+		"two services behind one route": {
+			State{Backends: slices.Concat(deadService("a", "x"), deadService("b", "x"))},
+			[]string{
+				"Endpoint a:1 of service:a is unhealthy | Route x has no healthy backend | pyservectl why x",
+				"Endpoint b:1 of service:b is unhealthy | pyservectl why service:b",
+			},
+		},
+		"a dead and a badly deployed service behind one route": {
+			State{
+				Now: time.Unix(1e9, 0), Backends: slices.Concat(deadService("a", "x"), deadService("b", "x")),
+				Deploys: []*Deploy{{Service: "b", Old: []string{"b:0"}, New: []string{"b:1"}, Ended: time.Unix(1e9, 0)}},
+			},
+			[]string{
+				"Endpoint b:1 of service:b is unhealthy | Route x has no healthy backend | pyservectl deploy b --rollback",
+				"Endpoint a:1 of service:a is unhealthy | pyservectl why service:a",
+			},
+		},
 		"two replicas behind a working route": {
 			State{Backends: slices.Concat(
 				backendFor("a:1", "unhealthy", "x"), backendFor("b:1", "unhealthy", "x"),
@@ -136,7 +170,7 @@ func TestOneIncidentPerCause(t *testing.T) {
 		},
 		"all nodes": {
 			State{Status: nodes("disconnected", "disconnected")},
-			[]string{"Node n1 is disconnected (also n2) | No connected node is ready | pyservectl node revoke n1"},
+			[]string{"Node n1 is disconnected (also n2) | No connected node is ready | "},
 		},
 		"a drained backend": {
 			State{Backends: backendFor("a:1", "draining", "x", "y"), Drained: []string{"a:1"}},
@@ -212,7 +246,66 @@ func TestIncidentDoesNotSuggestARollbackThatTheWatchRefused(t *testing.T) {
 	s.run(1)
 	wantIncidents(t, s.findings, "Endpoint b:1 is unhealthy | Route shop has no healthy backend | "+
 		"Revision 3 is worse than before, but was not rolled back: a:1 has stopped; "+
-		"apply a fixed config, or keep this one with pyservectl rollout promote | pyservectl why shop")
+		"apply a fixed config, or keep this one with pyservectl rollout promote | "+
+		"it began after revision 3, which changed backends | pyservectl why shop")
+	s.wantUndo(3, "")
+}
+
+func TestNoRollbackIsSuggestedDuringOtherWaves(t *testing.T) {
+	s := newSimulation(t)
+	s.edit(&resourcev1.Route{}, poolOf("a"))
+	s.run(200)
+	s.edit(&resourcev1.Route{}, poolOf("b"))
+	s.crash()
+	s.run(1)
+	s.wantUndo(3, "pyservectl rollback 2")
+
+	s.Rollout = &operatorv1.RolloutStatus{Revision: 4, State: "running", Wave: 1}
+	s.run(1)
+	s.wantUndo(3, "")
+}
+
+func TestOutdatedNodeHasNoCommand(t *testing.T) {
+	s := newSimulation(t)
+	s.Missed = map[string]string{"n2": "a deploy"}
+	s.run(10)
+	wantIncidents(t, s.findings, "Node n2 has missed a deploy | ")
+}
+
+func TestFailuresOfAWithdrawnDeployAreInThePast(t *testing.T) {
+	const failing = "50% of requests to shop are failing | The deploy of b:1 to shop was rolled back | pyservectl why shop"
+	for name, tt := range map[string]struct {
+		age       time.Duration
+		oldErrors float32
+		want      string
+	}{
+		"just withdrawn": {
+			3 * time.Second, 0,
+			"The deploy of b:1 to shop was rolled back | Requests to shop failed until the deploy was rolled back | ",
+		},
+		"the old members fail too":      {3 * time.Second, 5, failing},
+		"failures after the withdrawal": {25 * time.Second, 0, failing},
+	} {
+		t.Run(name, func(t *testing.T) {
+			now := time.Unix(1e9, 0)
+			rows := backendFor("service:shop", "healthy", "shop")
+			rows[0].Endpoints = []*operatorv1.EndpointSummary{{Address: "a:2", State: "healthy"}}
+			rates := &operatorv1.Rates{Requests: 20, Errors: 10}
+			findings := new(Monitor).Update(&State{
+				Now: now, Backends: rows,
+				Deploys: []*Deploy{{
+					Service: "shop", Old: []string{"a:1", "a:2"}, New: []string{"b:1"},
+					Ended: now.Add(-tt.age), WithdrawnFor: "errors",
+				}},
+				Traffic: &operatorv1.GetTrafficResponse{
+					Seconds: 10, Routes: map[string]*operatorv1.Rates{"shop": rates},
+					Backends:  map[string]*operatorv1.Rates{"service:shop": rates},
+					Endpoints: map[string]*operatorv1.Rates{"a:1": {Requests: 10, Errors: tt.oldErrors}},
+				},
+			})
+			wantIncidents(t, findings, tt.want)
+		})
+	}
 }
 
 func TestNodeThatFailsOpenIsNotBehindDuringWaves(t *testing.T) {

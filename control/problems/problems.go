@@ -83,6 +83,9 @@ const (
 	stateCRL        = "CRL expired"
 )
 
+// StateRecovered is the state of failures that have stopped, but that the rates still include.
+const StateRecovered = "recovered"
+
 // problemKinds lists the severities of each kind of problem.
 var problemKinds = map[string][]string{
 	NoLeader: {Critical}, Certificate: {Critical, Warning}, RouteDown: {Critical}, RouteFailing: {Critical},
@@ -290,6 +293,12 @@ func (u *update) addAfter(delay time.Duration, f *Finding) {
 	}
 
 	f.Since = timestamppb.New(c.since)
+	describe(f)
+	u.findings = append(u.findings, f)
+}
+
+// describe sets a finding's detail, and its message unless that is set.
+func describe(f *Finding) {
 	f.Detail = join(f.GetEvidence(), f.GetAdvice())
 	if f.GetCommand() != "" {
 		f.Detail = join(f.GetEvidence(), cmp.Or(f.GetAdvice(), "see")+" "+f.GetCommand())
@@ -297,7 +306,13 @@ func (u *update) addAfter(delay time.Duration, f *Finding) {
 	if f.GetMessage() == "" {
 		f.Message = messageOf(f.GetTitle(), f.GetDetail())
 	}
-	u.findings = append(u.findings, f)
+}
+
+func whyCommand(subject string) string { return "pyservectl why " + quote(subject) }
+
+// MessageForWhy returns a finding's message without the advice to run pyservectl why for a route.
+func MessageForWhy(f *Finding, route string) string {
+	return strings.Replace(f.GetMessage(), "; see "+whyCommand(route), "", 1)
 }
 
 func messageOf(title, detail string) string {

@@ -51,6 +51,7 @@ func (u *update) checkDeploys() {
 		case d.WithdrawnFor != "" && u.Now.Sub(d.Ended) <= causeWindow:
 			f.Title = "The deploy of " + formatNames(d.New) + " to " + d.Service + " was rolled back"
 			f.Evidence, f.State = d.WithdrawnFor, ""
+			f.Advice = "there is nothing to undo; fix the cause, and deploy again"
 		case d.WithdrawnFor != "":
 			continue
 		case d.Phase == DeployChecking:

@@ -121,7 +121,7 @@ func (u *update) checkClientErrors(route string) {
 	u.addAfter(snapshotInterval, &Finding{
 		Kind: ClientErrors, Subject: route, Routes: []string{route}, Severity: Warning, Notice: true, Requests: rise,
 		Title:    formatShare(refused(now), requests(now)) + " of requests to " + route + " get a 4xx status",
-		Evidence: "such requests used to succeed", Command: "pyservectl why " + quote(route),
+		Evidence: "such requests used to succeed", Command: whyCommand(route),
 	})
 }
 
@@ -224,6 +224,6 @@ func (u *update) checkLatency(route string) {
 	default:
 		return
 	}
-	f.Command = "pyservectl why " + quote(route)
+	f.Command = whyCommand(route)
 	u.addAfter(trendDelay, f)
 }

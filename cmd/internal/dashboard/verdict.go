@@ -181,6 +181,9 @@ func (v *verdict) addFinding(f *problems.Finding, c *cluster) {
 		p.Detail += ". " + reason
 	}
 	v.Problems = append(v.Problems, p)
+	if f.GetState() == problems.StateRecovered {
+		return
+	}
 
 	for _, route := range f.GetRoutes() {
 		mark(v.Routes, route, health{p.Level, presentation[f.GetKind()].label})

@@ -158,3 +158,12 @@ func TestVerdictPresentsFindings(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
+
+func TestRecoveredRouteIsNotLabeledAsFailing(t *testing.T) {
+	v := &verdict{Routes: map[string]health{}}
+	f := &problems.Finding{Kind: problems.RouteFailing, Routes: []string{"shop"}, State: problems.StateRecovered}
+	v.addFinding(f, &cluster{})
+	if len(v.Routes) > 0 {
+		t.Errorf("labels = %v, want none", v.Routes)
+	}
+}

@@ -49,8 +49,8 @@ problem (route_down): endpoint a:1 is unhealthy
     pyservectl why admin
 
 notice (node): node n29 is disconnected
-  start it or check its log; to remove it permanently, run:
-    pyservectl node revoke n29
+  start the node on its machine, or check its log there; only if the machine is
+    permanently gone, run pyservectl node revoke n29
 
 revision 3 (abc): not converged, not served by every node; see the problems
   above

@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/outputtest"
+	"github.com/pyserve/pyserve/control/problems"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -122,5 +123,33 @@ func TestWhyFindsRequestsWithIDsLikeBackends(t *testing.T) {
 	if err := PrintBackendExplanation(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:43"}, &out,
 		&notes); err != ErrNegative || !strings.Contains(notes.String(), "no route with the backend abc:43") {
 		t.Errorf("an unknown one: %v: %s", err, notes.String())
+	}
+}
+
+// failingRoute is a cluster without a record of failed requests.
+type failingRoute struct{ *listingServer }
+
+func (failingRoute) ListFailures(
+	context.Context, *operatorv1.ListFailuresRequest, ...grpc.CallOption,
+) (*operatorv1.ListFailuresResponse, error) {
+	return &operatorv1.ListFailuresResponse{}, nil
+}
+
+func TestWhyDoesNotReferToItself(t *testing.T) {
+	server := &listingServer{routes: []*operatorv1.RouteSummary{{Name: "shop"}}}
+	server.findings = new(problems.Monitor).Update(&problems.State{
+		Now: time.Unix(1e9, 0),
+		Traffic: &operatorv1.GetTrafficResponse{
+			Seconds: 10, Routes: map[string]*operatorv1.Rates{"shop": {Requests: 2, Errors: 2}},
+		},
+	})
+
+	var out bytes.Buffer
+	c := &client.Conn{OperatorClient: failingRoute{server}}
+	if err := printRouteExplanation(t.Context(), "", c, "shop", &out); err != nil {
+		t.Fatal(err)
+	}
+	if want := "are failing: 20 of 20 requests failed in the last 10 s\n"; !strings.Contains(out.String(), want) {
+		t.Errorf("got\n%s\nwant a line that ends with %q", &out, want)
 	}
 }

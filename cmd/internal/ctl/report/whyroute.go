@@ -176,12 +176,14 @@ func printRouteExplanation(ctx context.Context, f output.Format, c *client.Conn,
 	}
 	list, _ := new(Checker).List(ctx, c, nil, problems.MaxListed)
 	for _, f := range list.GetFindings() {
+		p := problemOf(f)
+		p.Message = problems.MessageForWhy(f, w.Route)
 		switch {
 		case !slices.Contains(f.GetRoutes(), w.Route) && f.GetKind() != problems.CheckFailed:
 		case f.GetNotice():
-			w.Notices = append(w.Notices, problemOf(f))
+			w.Notices = append(w.Notices, p)
 		default:
-			w.Problems = append(w.Problems, problemOf(f))
+			w.Problems = append(w.Problems, p)
 		}
 	}
 	return f.Show(out, output.View{Value: w, Names: []string{w.Route}, Table: w.print})
