@@ -65,15 +65,23 @@ func TestNginxCertbotNote(t *testing.T) {
 
 func TestNginxRouteNames(t *testing.T) {
 	_, resources := mustConvert(t, "a", certbotSite, noFiles)
-	want := strings.Fields(strings.ReplaceAll(`ambiguous-path-400 @ @-404 @-api @-api-redirect @-css-js
-		@-git-403 @-old-redirect @-redirect @-redirect-2 @-static`, "@", "shop.example.com"))
+	want := strings.Fields(strings.ReplaceAll(`ambiguous-path-400 @-404 @-api @-api-redirect @-css-js
+		@-git-403 @-old-redirect @-redirect @-redirect-2 @-root @-static`, "@", "shop.example.com"))
 	if got := slices.Sorted(maps.Keys(resources.Routes)); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
+func TestNginxRouteNameIsNotReserved(t *testing.T) {
+	_, resources := mustConvert(t, "a", "server { listen 80; server_name none; root www; }", noFiles)
+	if resources.Routes["none-root"] == nil {
+		t.Errorf("got the routes %v, want none-root", slices.Sorted(maps.Keys(resources.Routes)))
+	}
+}
+
 func TestNginxExpires(t *testing.T) {
 	const pass = "proxy_pass http://a;"
+	const freshPages = "{'*.html': no-cache, '*': max-age=31536000}"
 	for _, c := range []struct{ text, want, listed string }{
 		{"expires 30d;", "{'*': max-age=2592000}", ""},
 		{"expires 1M; location /a/ { }", "{dir: www/a, cache_control: {'*': max-age=2592000}}", ""},
@@ -86,6 +94,13 @@ func TestNginxExpires(t *testing.T) {
 		{"expires 1d; location / { expires off; }", "", ""},
 		{"expires 1y; location / { try_files $uri /index.html; } location = /index.html { expires -1; }",
 			"spa: true, cache_control: {'*.html': no-cache, '*': max-age=31536000}", ""},
+		{`location ~ \.html$ { expires -1; } location ~ ^/docs/ { expires 1y; }`, freshPages, ""},
+		{"location /a/ { expires 1y; try_files $uri /index.html; }", freshPages, ""},
+		{`location ~ \.js$ { expires 1y; try_files $uri /index.html; }`, freshPages, ""},
+		{"location = / { expires 1y; }", freshPages, ""},
+		{"index index.htm; location = / { expires 1y; }", "'*.htm': no-cache", ""},
+		{`location ~ \.html$ { } location ~ \.js$ { expires 1h; }`, "{'*': max-age=3600}", ""},
+		{"location = /index.html { expires 1h; }", "{'*': max-age=3600}", ""},
 		{"expires 1h; return 301 /a;", "set: {Cache-Control: max-age=3600}", ""},
 		{"expires 1h; return 404;", "", ""},
 		{"location / { expires -1; " + pass + " }", "set: {Cache-Control: no-cache}", ""},

@@ -15,6 +15,7 @@ type Files struct {
 	// CacheControl is a struct because the order of its patterns matters.
 	CacheControl struct {
 		HTML string `yaml:"*.html,omitempty"`
+		HTM  string `yaml:"*.htm,omitempty"`
 		All  string `yaml:"*,omitempty"`
 	} `yaml:"cache_control,omitempty"`
 }

@@ -55,7 +55,7 @@ type Rule struct {
 	// At is the rule's source position. Findings within its line range become comments above the route generated
 	// for Do.
 	At    Position
-	Name  string // the basis for the names of the routes generated for Do; optional
+	Name  string // "HOST PATH", from which the routes generated for Do are named; optional
 	When  *Cond  // nil always holds
 	Do    *Action
 	With  *Options

@@ -1,6 +1,7 @@
 package model
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"strings"
@@ -8,6 +9,8 @@ import (
 
 // punctuation matches all but letters, digits and single dots, so that names need no shell quoting.
 var punctuation = regexp.MustCompile(`[^[:alnum:]]{2,}|[^[:alnum:].]`)
+
+func slug(text string) string { return strings.Trim(punctuation.ReplaceAllString(text, "-"), "-.") }
 
 // routeNames holds the names that are in use.
 type routeNames map[string]bool
@@ -23,7 +26,10 @@ func (used routeNames) add(r *route) string {
 	case r.action.Respond != nil:
 		base += fmt.Sprint(" ", r.action.status())
 	}
-	base = strings.Trim(punctuation.ReplaceAllString(base, "-"), "-.")
+
+	// Commands prefer a route's name to a host, so the bare host would select only one of its routes.
+	host, rest, _ := strings.Cut(base, " ")
+	base = slug(host + " " + cmp.Or(slug(rest), "root"))
 
 	name := base
 	for n := 2; used[name]; n++ {

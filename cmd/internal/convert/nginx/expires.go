@@ -36,7 +36,12 @@ func (r request) expires(a *model.Action) {
 		r.Listf(d.Position, "%s: set Cache-Control in files.cache_control or response_headers", d)
 	case a.Files != nil:
 		a.Files.CacheControl.All = value
-		if r.delegatesIndex() {
+		if value == noCache || !r.delegatesIndex() {
+			return
+		}
+		if strings.HasSuffix(a.Files.Index, ".htm") {
+			a.Files.CacheControl.HTM = noCache
+		} else {
 			a.Files.CacheControl.HTML = noCache
 		}
 	case a.Backends != nil && value != noCache:
@@ -76,9 +81,19 @@ func cacheControl(text string) string {
 // delegatesIndex reports whether nginx may serve this block's index.html from another location,
 // whose expires then applies. Single-page applications use that to keep their page fresh.
 func (r request) delegatesIndex() bool {
+	own := locationOf(r.block)
+	switch {
+	case fallsBackOutside(r.own("try_files"), own.path):
+		return true
+	case own.modifier == "=":
+		return strings.HasSuffix(own.path, "/")
+	case own.isRegex() && strings.Contains(own.path, `\.`): // matches files, not directories
+		return false
+	}
+
 	others := slices.Concat(r.server.scope.own("location"), r.scope.own("location"))
-	return !locationOf(r.block).isRegex() && slices.ContainsFunc(others, func(d *directive) bool {
+	return slices.ContainsFunc(others, func(d *directive) bool {
 		l := locationOf(d)
-		return l.isRegex() && strings.Contains(l.path, "htm") || strings.HasSuffix(l.path, "/index.html")
+		return l.isRegex() && strings.Contains(l.path, "htm") || strings.Contains(l.path, "/index.htm")
 	})
 }
