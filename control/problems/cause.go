@@ -248,7 +248,8 @@ func (u *update) markRecovered(f *Finding, d *Deploy) {
 	period := time.Duration(u.recentCounts(f.GetSubject()).seconds) * time.Second
 	ratesIncludeDeploy := u.Now.Sub(d.Ended) <= period+2*snapshotInterval // samples lag
 	old := countsOf(u.memberTraffic(d.Old).GetRates(), u.Traffic.GetSeconds())
-	if !ratesIncludeDeploy || old.failing(noticeRatio) {
+	oldFails := old.errors > 0 && old.errors >= noticeRatio*old.requests // a quiet route has few errors
+	if !ratesIncludeDeploy || oldFails {
 		return
 	}
 

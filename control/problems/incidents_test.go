@@ -284,6 +284,7 @@ func TestFailuresOfAWithdrawnDeployAreInThePast(t *testing.T) {
 			"The deploy of b:1 to shop was rolled back | Requests to shop failed until the deploy was rolled back | ",
 		},
 		"the old members fail too":      {3 * time.Second, 5, failing},
+		"the old members fail twice":    {3 * time.Second, 0.2, failing},
 		"failures after the withdrawal": {25 * time.Second, 0, failing},
 	} {
 		t.Run(name, func(t *testing.T) {
