@@ -12,8 +12,8 @@ var punctuation = regexp.MustCompile(`[^[:alnum:]]{2,}|[^[:alnum:].]`)
 
 func slug(text string) string { return strings.Trim(punctuation.ReplaceAllString(text, "-"), "-.") }
 
-// routeNames holds the names that are in use.
-type routeNames map[string]bool
+// routeNames maps the names in use to the last number that was appended to them, or 1.
+type routeNames map[string]int
 
 // add returns a unique name for a route, or "" if its rule has none.
 func (used routeNames) add(r *route) string {
@@ -32,9 +32,10 @@ func (used routeNames) add(r *route) string {
 	base = slug(host + " " + cmp.Or(slug(rest), "root"))
 
 	name := base
-	for n := 2; used[name]; n++ {
-		name = fmt.Sprint(base, "-", n)
+	for used[name] > 0 {
+		used[base]++
+		name = fmt.Sprint(base, "-", used[base])
 	}
-	used[name] = true
+	used[name] = 1
 	return name
 }
