@@ -149,7 +149,8 @@ func TestTeamIsWarnedOnlyAboutItsOwnRoutes(t *testing.T) {
 			c := start(t, optionsFor(t.TempDir()))
 			mustApply(t, c, Document{Data: []byte("server: {reverse_proxy: [{name: app, port: 1}]}\n" +
 				"ssl: {enabled: true, acme: {directory: 'https://127.0.0.1:1/', hosts: [other.test]}}")})
-			if err := c.Teams.Create(t.Context(), "admin", "shop", teams.Grant{Hosts: []string{"*.example.com"}}); err != nil {
+			grant := teams.Grant{Hosts: []string{"*.example.com"}}
+			if err := c.Teams.Create(t.Context(), "admin", "shop", grant); err != nil {
 				t.Fatal(err)
 			}
 			config := func(hosts string) Document {
@@ -170,7 +171,9 @@ func TestTeamIsWarnedOnlyAboutItsOwnRoutes(t *testing.T) {
 func storeCertificate(t *testing.T, c *Control, name string) {
 	t.Helper()
 	pair := certtest.New(t).Issue(t, name)
-	value, err := proto.Marshal(&fleetv1.IssuedCertificate{Names: []string{name}, ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM})
+	value, err := proto.Marshal(&fleetv1.IssuedCertificate{
+		Names: []string{name}, ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

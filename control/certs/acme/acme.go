@@ -139,7 +139,8 @@ type Options struct {
 	NodeAddresses func() []netip.Addr
 	// PublicAddresses is like NodeAddresses, but includes private addresses and tolerates unknown ones. Optional.
 	PublicAddresses func() []netip.Addr
-	// StillServed describes a certificate that is no longer renewed if a route serves its name, or returns "". Optional.
+	// StillServed describes a certificate that is no longer renewed if a route serves its name,
+	// or returns "". Optional.
 	StillServed func(name string) string
 	// Journal receives an event for each certificate and each new failure. Optional.
 	Journal *journal.Journal
