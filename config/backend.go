@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"gopkg.in/yaml.v3"
 
@@ -262,12 +263,15 @@ func (r backendDecoder) backend(v value) (b backend, ok bool) {
 }
 
 // discoveredName matches the value of a discovery key, but not an address with a port or a URL.
-var discoveredName = regexp.MustCompile(`^[\w./-]{1,253}$`)
+var discoveredName = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^[\w./-]{1,253}$`)
+})
 
 // discoveryAdvice returns the backend entry to suggest for a misplaced service discovery key, or "" if there is
 // no suggestion.
 func discoveryAdvice(key, name string) string {
-	if !slices.Contains([]string{"service", "srv", "consul", "kubernetes"}, key) || !discoveredName.MatchString(name) {
+	if !slices.Contains([]string{"service", "srv", "consul", "kubernetes"}, key) ||
+		!discoveredName().MatchString(name) {
 		return ""
 	}
 	return "{" + key + ": " + name + "}"

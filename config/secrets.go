@@ -4,6 +4,7 @@ import (
 	"errors"
 	"regexp"
 	"strings"
+	"sync"
 	"unicode/utf8"
 
 	"gopkg.in/yaml.v3"
@@ -212,13 +213,15 @@ const envPrefix = "\x00env:"
 // EnvSecret returns the environment variable that a [Files] name refers to, if any.
 func EnvSecret(name string) (variable string, ok bool) { return strings.CutPrefix(name, envPrefix) }
 
-var envName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
+var envName = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
+})
 
 // CheckEnvName returns an error if a config must not read the named environment variable. The error does not quote
 // the name, which may be a secret that was written by mistake.
 func CheckEnvName(name string) error {
 	switch {
-	case !envName.MatchString(name):
+	case !envName().MatchString(name):
 		return errors.New("invalid environment variable name: use only the name, such as API_TOKEN, without $")
 	case strings.HasPrefix(strings.ToUpper(name), "PYSERVE_"): // Windows ignores case
 		return errors.New("names that begin with PYSERVE_ are reserved, because they may hold the cluster's credentials")

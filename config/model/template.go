@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/pyserve/pyserve/config/visible"
 )
@@ -116,7 +117,9 @@ var otherNames = map[string]string{
 	"http.request.scheme": "{scheme}", "http.request.method": "{method}", "http.request.uuid": "{request_id}",
 }
 
-var headerVariable = regexp.MustCompile("^header:[\\w!#$%&'*+.^`|~-]{1,128}$")
+var headerVariable = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile("^header:[\\w!#$%&'*+.^`|~-]{1,128}$")
+})
 
 func variablePart(name string, groups []string) (TemplatePart, error) {
 	variable, known := VariableNames[name]
@@ -129,7 +132,7 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 		return TemplatePart{Variable: variable}, nil
 	case name == "port":
 		return TemplatePart{Variable: VariablePort}, nil
-	case headerVariable.MatchString(name):
+	case headerVariable().MatchString(name):
 		return TemplatePart{Variable: VariableHeader, Header: strings.ToLower(name[len("header:"):])}, nil
 	case strings.HasPrefix(name, "header:"):
 		return TemplatePart{}, errors.New("invalid header name: expected a variable such as " +

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"regexp"
 	"strings"
+	"sync"
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
@@ -33,13 +34,16 @@ func (r *Reader) FilePath(v Value, what string) (string, bool) {
 }
 
 // pathShape matches a path but not a password, token or key. Base64 contains slashes and a JWT contains dots,
-// so a path must start with a directory or end with a common extension.
-var pathShape = regexp.MustCompile(`^(?:(?:\.\.?|~|/[A-Z]?[a-z]{3,})/[\pL\w./ -]{1,200}|` +
-	`[\pL\w./-]{1,200}\.(?:pem|crt|cer|der|key|ya?ml|json|txt|html?|conf))$`)
+// so a path must start with a directory or end with a common extension. Like other regexes with long
+// counted repetitions, it is compiled on first use, which keeps the start of every command quick.
+var pathShape = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^(?:(?:\.\.?|~|/[A-Z]?[a-z]{3,})/[\pL\w./ -]{1,200}|` +
+		`[\pL\w./-]{1,200}\.(?:pem|crt|cer|der|key|ya?ml|json|txt|html?|conf))$`)
+})
 
 // looksLikePath reports whether an unreadable file's name is safe to print. Users sometimes write the secret
 // itself instead of its path.
-func looksLikePath(name string) bool { return pathShape.MatchString(name) }
+func looksLikePath(name string) bool { return pathShape().MatchString(name) }
 
 // QuoteFile quotes the name of a file that may not exist, unless the name may be a secret.
 func QuoteFile(name string) string {

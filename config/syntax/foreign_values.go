@@ -80,7 +80,8 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 // isOnlyPlaceholder reports whether text consists of the placeholder alone or is a file path that contains the
 // placeholder. Any other text may be a password that happens to contain placeholder syntax.
 func isOnlyPlaceholder(text, placeholder string) bool {
-	return text == placeholder || pathShape.MatchString(strings.Replace(text, placeholder, ".", 1)) && strings.Contains(text, "/")
+	return text == placeholder ||
+		looksLikePath(strings.Replace(text, placeholder, ".", 1)) && strings.Contains(text, "/")
 }
 
 // placeholderIn returns the first placeholder in text, or "". A fast path avoids running the regex on most

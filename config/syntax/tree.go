@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"sync"
 
 	"gopkg.in/yaml.v3"
 
@@ -145,7 +146,9 @@ func (c *treeCheck) tag(node *yaml.Node) {
 	}
 }
 
-var keyVariable = regexp.MustCompile(`\$\{[A-Za-z_]\w{0,127}(?::?[-?=+][\w./-]{0,64})?\}`)
+var keyVariable = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`\$\{[A-Za-z_]\w{0,127}(?::?[-?=+][\w./-]{0,64})?\}`)
+})
 
 // keys rejects duplicate keys, non-string keys and invalid merges, and warns about variables in keys.
 func (c *treeCheck) keys(mapping *yaml.Node) {
@@ -164,9 +167,9 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		if name.Tag == mergeTag {
 			c.merge(mapping.Content[i+1])
 		}
-		if strings.Contains(name.Value, "${") && keyVariable.MatchString(name.Value) {
+		if strings.Contains(name.Value, "${") && keyVariable().MatchString(name.Value) {
 			c.problemf(true, written, "%s is literal text in a key, because variables are substituted only in values: "+
-				"write the key in full", keyVariable.FindString(name.Value))
+				"write the key in full", keyVariable().FindString(name.Value))
 		}
 		var first *yaml.Node
 		if seen != nil {
