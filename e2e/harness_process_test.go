@@ -244,7 +244,8 @@ func runToEnd(t *testing.T, c command, stdin string) result {
 	if cmd.Dir = c.dir; c.dir == "" {
 		cmd.Dir = t.TempDir()
 	}
-	cmd.Env = append(bareEnvironment(cmd.Dir), c.env...)
+	// The tests run thousands of short commands, which need no garbage collection.
+	cmd.Env = slices.Concat(bareEnvironment(cmd.Dir), []string{"GOGC=400"}, c.env)
 	cmd.Stdin = strings.NewReader(stdin)
 	cmd.SysProcAttr = diesWithUs()
 	cmd.WaitDelay = 5 * time.Second

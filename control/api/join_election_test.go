@@ -112,7 +112,13 @@ func TestJoinSurvivesALeaderChange(t *testing.T) {
 					})
 
 					<-healed
-					testenv.Eventually(t, "four control nodes vote", func() bool { return voters(t, c4) == 4 })
+					client := c4.operators(t)
+					testenv.Poll(t, patience, 250*time.Millisecond, "four control nodes vote", func() string {
+						if n := voters(t, client); n != 4 {
+							return fmt.Sprint(n, " vote")
+						}
+						return ""
+					})
 				})
 			})
 		}
@@ -120,9 +126,9 @@ func TestJoinSurvivesALeaderChange(t *testing.T) {
 }
 
 // voters returns the number of reachable voters.
-func voters(t *testing.T, m *member) (n int) {
+func voters(t *testing.T, client operatorv1.OperatorClient) (n int) {
 	t.Helper()
-	list, err := m.operators(t).ListControls(deadline(t), &operatorv1.ListControlsRequest{})
+	list, err := client.ListControls(deadline(t), &operatorv1.ListControlsRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
