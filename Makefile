@@ -24,8 +24,8 @@ SHARED := up test test-long test-race test-gateway test-packages test-apps preco
 	lint lint-darwin verify generate gateway-conformance gateway-lab bench-gateway
 $(SHARED): export GOFLAGS := $(shell go env GOFLAGS) -trimpath -pgo=off -gcflags=all=-dwarf=false
 $(filter-out test-race,$(SHARED)): export CGO_ENABLED = 0
-# The compiler and the linker spend much of their time on garbage collection.
-up test test-race precompile lint lint-darwin: export GOGC = 300
+# The compiler, the linker and the tests spend much of their time on garbage collection.
+$(filter-out bench-gateway,$(SHARED)) test-pgo: export GOGC = 300
 # Property tests try the same examples in every run, so a failure comes from the change. A plain
 # `go test` tries new ones.
 test test-long test-race test-gateway stress jitter: export RAPID_SEED = 1
@@ -85,10 +85,14 @@ test-long: ## also test earlier releases, network namespaces, the browser, exter
 # The two large parsers have no goroutines of their own, and the other exceptions test binaries.
 CONCURRENT = $(shell sh .ci/affected race | grep -vE '/config$$|/node/wire/http1$$|/e2e|/differential$$')
 
+# The arithmetic of signatures and key exchanges shares no data, and is ten times slower with the detector.
+RACE := -race $(foreach package,bigmod edwards25519/... mlkem nistec/..., \
+	'-gcflags=crypto/internal/fips140/$(package)=-race=false -dwarf=false')
+
 .PHONY: test-race
 test-race: ## run the short tests with the race detector; needs a C compiler
-	$(GOTEST) $(PARALLEL) -timeout 30m -short -race $(CONCURRENT)
-	go -C control/gateway test -vet=off -short -race ./controlplane
+	$(GOTEST) $(PARALLEL) -timeout 30m -short $(RACE) $(CONCURRENT)
+	go -C control/gateway test -vet=off -short $(RACE) ./controlplane
 
 GATEWAY_TEST := go -C control/gateway test -vet=off -ldflags=-w -count=1 -timeout 20m -parallel 8
 
@@ -137,7 +141,7 @@ verify: docs lint-js ## check generated code, protobuf compatibility, go.mod, th
 .PHONY: precompile
 precompile: ## fill the build cache for test-gateway and test-race
 	go -C control/gateway list -export -test ./... >/dev/null
-	CGO_ENABLED=1 go list -export -test -race $(CONCURRENT) >/dev/null
+	CGO_ENABLED=1 go list -export -test $(RACE) $(CONCURRENT) >/dev/null
 
 ##@ Finding rare bugs
 
