@@ -206,7 +206,10 @@ func (s *session) sendFailure(err error) error {
 	}
 	for {
 		select {
-		case <-s.received: // discard messages that precede the error
+		case m := <-s.received: // other messages that precede the error are obsolete
+			if redirect := m.GetRedirect(); redirect != nil {
+				return &redirected{redirect.GetSpread()}
+			}
 		case reason := <-s.failed:
 			return reason
 		}

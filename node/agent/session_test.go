@@ -3,6 +3,8 @@ package agent
 import (
 	"context"
 	"crypto/ed25519"
+	"errors"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -11,6 +13,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/cluster/testenv"
 	"github.com/pyserve/pyserve/config/bundle"
@@ -190,6 +193,34 @@ func TestRedirectIsNotLoggedAsAnError(t *testing.T) {
 	}
 	if r.revision() != 1 {
 		t.Errorf("serves revision %d", r.revision())
+	}
+}
+
+// The control node closes the stream after a Redirect, so a Send may fail before the node has read it.
+func TestFailedSendKeepsTheRedirect(t *testing.T) {
+	closed := errors.New("stream closed")
+	welcome := &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: &fleetv1.Welcome{}}}
+	redirect := &fleetv1.ToNode{Message: &fleetv1.ToNode_Redirect{
+		Redirect: &fleetv1.Redirect{Spread: durationpb.New(time.Second)},
+	}}
+	failAfter := func(unread ...*fleetv1.ToNode) error {
+		s := &session{received: make(chan *fleetv1.ToNode), failed: make(chan error, 1)}
+		defer s.group.Wait()
+		s.group.Go(func() {
+			for _, m := range unread {
+				s.received <- m
+			}
+			s.failed <- closed
+		})
+		return s.sendFailure(io.EOF)
+	}
+
+	if err := failAfter(welcome); err != closed {
+		t.Errorf("error without a Redirect = %v, want %v", err, closed)
+	}
+	err := failAfter(welcome, redirect)
+	if moved := (*redirected)(nil); !errors.As(err, &moved) || moved.spread.AsDuration() != time.Second {
+		t.Errorf("error after a Redirect = %#v, want a redirect with a spread of 1s", err)
 	}
 }
 
