@@ -85,7 +85,7 @@ test-long: ## also test earlier releases, network namespaces, the browser, exter
 # The two large parsers have no goroutines of their own, and the other exceptions test binaries.
 CONCURRENT = $(shell sh .ci/affected race | grep -vE '/config$$|/node/wire/http1$$|/e2e|/differential$$')
 
-# The arithmetic of signatures and key exchanges shares no data, and is ten times slower with the detector.
+# The arithmetic of signatures and key exchanges is slow with the detector, and has no goroutines.
 RACE := -race $(foreach package,bigmod edwards25519/... mlkem nistec/..., \
 	'-gcflags=crypto/internal/fips140/$(package)=-race=false -dwarf=false')
 
