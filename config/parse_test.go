@@ -489,9 +489,12 @@ func repositoryDocuments(t *testing.T) (all []string) {
 			}
 		}
 	}
-	err := filepath.WalkDir("..", func(path string, _ fs.DirEntry, err error) error {
+	err := filepath.WalkDir("..", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
+		}
+		if name := entry.Name(); entry.IsDir() && (name == "bin" || name == "node_modules" || name == ".git") {
+			return fs.SkipDir // other programs change these while the test runs
 		}
 		switch filepath.Ext(path) {
 		case ".yaml", ".yml":
