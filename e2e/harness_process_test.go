@@ -244,7 +244,7 @@ func runToEnd(t *testing.T, c command, stdin string) result {
 	if cmd.Dir = c.dir; c.dir == "" {
 		cmd.Dir = t.TempDir()
 	}
-	// The tests run thousands of short commands, which need no garbage collection.
+	// The tests run thousands of short commands, which are cheaper with fewer collections.
 	cmd.Env = slices.Concat(bareEnvironment(cmd.Dir), []string{"GOGC=400"}, c.env)
 	cmd.Stdin = strings.NewReader(stdin)
 	cmd.SysProcAttr = diesWithUs()

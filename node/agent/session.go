@@ -206,7 +206,7 @@ func (s *session) sendFailure(err error) error {
 	}
 	for {
 		select {
-		case m := <-s.received: // other messages that precede the error are obsolete
+		case m := <-s.received: // of the messages that precede the error, only a Redirect explains it
 			if redirect := m.GetRedirect(); redirect != nil {
 				return &redirected{redirect.GetSpread()}
 			}
