@@ -239,9 +239,10 @@ func TestAccessLogHasTheNameAndNotTheKey(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	s := To("/a", b.Port())
 	s.Route.Auth = &resourcev1.Auth{Method: &resourcev1.Auth_ApiKey{ApiKey: &resourcev1.ApiKeyAuth{Query: "key", KeysFile: "f"}}}
-	s.Files = map[string]string{"f": "shop:3f2a9b1c77d04e5f"}
+	const key = "zq7w9b1c77d04e5f" // not hexadecimal, so that no request ID contains its first part
+	s.Files = map[string]string{"f": "shop:" + key}
 	p := StartWith(t, Settings{Options: proxy.Options{AccessLog: log}}, s, To("/b", b.Port()))
-	const query = "?x=1&k%65y=3f2a9b1c77d04e5f&y"
+	const query = "?x=1&k%65y=" + key + "&y"
 	for _, target := range []string{"/a" + query, "/b", "/missing" + query} { // browsers send the URL of a page as Referer to other routes
 		p.RoundTrip(t, "GET "+target+" HTTP/1.1\r\nHost: x\r\nReferer: http://x/a"+query+"\r\nConnection: close\r\n\r\n")
 	}
@@ -255,7 +256,7 @@ func TestAccessLogHasTheNameAndNotTheKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := written.String()
-	if !strings.Contains(lines, " - shop [") || strings.Count(lines, `?x=1&k%65y=***&y `) != 3 || strings.Contains(lines, "3f2a") {
+	if !strings.Contains(lines, " - shop [") || strings.Count(lines, `?x=1&k%65y=***&y `) != 3 || strings.Contains(lines, key[:4]) {
 		t.Error(lines)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -227,14 +228,15 @@ func TestErrorResponsesDoNotRevealTheBackend(t *testing.T) {
 		CannedBackend(t, "HTTP/1.1 999999 x\r\n\r\n").Port(),
 	}
 	for _, port := range ports {
+		// The random request ID may contain the digits of the port.
+		address := regexp.MustCompile(`127\.0\.0\.1|\b` + Itoa(port) + `\b`)
 		for _, accept := range []string{"*/*", "application/json", "text/html"} {
 			p := Start(t, RootSite(port))
 			res, body := Get(t, client(t, nil), p.URL("/"), "Accept", accept)
 			if res.StatusCode != http.StatusBadGateway {
 				t.Errorf("%s, want 502", res.Status)
 			}
-			if text := body + strings.Join(res.Header["X-Request-Id"], ""); strings.Contains(text, Itoa(port)) ||
-				strings.Contains(text, "127.0.0.1") {
+			if text := body + " " + strings.Join(res.Header["X-Request-Id"], " "); address.MatchString(text) {
 				t.Errorf("the response reveals the backend's address: %q", text)
 			}
 		}
