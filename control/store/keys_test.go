@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -243,18 +244,22 @@ func TestUnreadableReleaseKeysStay(t *testing.T) {
 
 func sealKeyOf(fill byte) []byte { return bytes.Repeat([]byte{fill}, SealKeyBytes) }
 
-// reseal switches a store to the new key only.
-func reseal(t *testing.T, s *Store, next, old []byte) {
+// reseal switches s to the new key only. Like a control node, the leader pads the log until s is done: a
+// follower that receives a snapshot instead of the padding keeps its old entries.
+func reseal(t *testing.T, leader, s *Store, next, old []byte) {
 	t.Helper()
 	if err := s.Replica.UseSealKeys([][]byte{next, old}); err != nil {
 		t.Fatal(err)
 	}
-	if s.IsLeader() {
-		if err := s.Replica.PadLog(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
+
+	var padded time.Time
 	testenv.Eventually(t, "everything is encrypted with the new key", func() bool {
+		if time.Since(padded) > 5*time.Second {
+			if err := leader.Replica.PadLog(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			padded = time.Now()
+		}
 		done, err := s.Replica.Reseal(t.Context())
 		if err != nil {
 			t.Log(err)
@@ -296,7 +301,7 @@ func TestResealedStoreOpensWithTheNewKeyOnly(t *testing.T) {
 		mustCommit(t, s, map[string]string{"a": text, "b": large + text}, text)
 	}
 	before := backup(t, s)
-	reseal(t, s, next, old)
+	reseal(t, s, s, next, old)
 	checkNothingOld(t, dir, old)
 	if revisions := s.Revisions(); len(revisions) != 3 {
 		t.Errorf("the history has %d revisions", len(revisions))
@@ -350,10 +355,10 @@ func TestSealKeysAreReplacedOnEveryControlWhileOthersWrite(t *testing.T) {
 			}
 		}
 		leader := c.nameOf(c.leader())
-		reseal(t, c.get(leader), next, old)
+		reseal(t, c.get(leader), c.get(leader), next, old)
 		for _, name := range names {
 			if name != leader {
-				reseal(t, c.get(name), next, old)
+				reseal(t, c.get(leader), c.get(name), next, old)
 			}
 		}
 		c.sealKey = next
@@ -415,19 +420,51 @@ func TestReturningControlReplacesItsSealKey(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		reseal(t, c.get(leader), next, old)
+		reseal(t, c.get(leader), c.get(leader), next, old)
 		for name, s := range c.stores {
 			if name != leader {
-				reseal(t, s, next, old)
+				reseal(t, c.get(leader), s, next, old)
 			}
 		}
 		c.sealKey = slices.Concat(next, old)
 		c.open(away, "")
 		c.commit(map[string]string{"a": "two"}, "two")
-		if err := c.leader().Replica.PadLog(t.Context()); err != nil {
-			t.Fatal(err)
+		reseal(t, c.leader(), c.get(away), next, old)
+		checkNothingOld(t, c.dirs[away], old)
+	})
+}
+
+// A snapshot that replaces the padding does not remove a follower's old entries.
+func TestControlThatMissedThePaddingReplacesItsSealKey(t *testing.T) {
+	t.Parallel()
+	testenv.Bubble(t, func(t *testing.T) {
+		c := newTrio(t, "c1", "c2", "c3")
+		c.commit(map[string]string{"a": "one"}, "one")
+		old, next := sealKeyOf(7), sealKeyOf(8)
+		leader, away := c.leader(), "c1"
+		if c.nameOf(leader) == away {
+			away = "c2"
 		}
-		reseal(t, c.get(away), next, old)
+		c.stop(away)
+		for _, s := range c.stores {
+			if err := s.Replica.UseSealKeys([][]byte{next, old}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		reseal(t, leader, leader, next, old)
+
+		c.sealKey = slices.Concat(next, old)
+		returned := c.open(away, "")
+		snapshot, _ := leader.Replica.Applied()
+		testenv.Eventually(t, "the snapshot arrives", func() bool {
+			applied, _ := returned.Replica.Applied()
+			return applied >= snapshot
+		})
+		if done, err := returned.Replica.Reseal(t.Context()); done || err != nil {
+			t.Fatalf("before more padding: got %t, %v", done, err)
+		}
+
+		reseal(t, c.leader(), returned, next, old)
 		checkNothingOld(t, c.dirs[away], old)
 	})
 }
