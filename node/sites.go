@@ -84,11 +84,18 @@ func (n *Node) PurgeSites(purges []*fleetv1.Purge) {
 		return cmp.Compare(a.GetSequence(), b.GetSequence())
 	})
 	done, latest := n.files.LastPurge(), purges[len(purges)-1].GetSequence()
-	if latest < done { // the sequence has restarted
+	live := n.live.Load()
+	switch {
+	case live == nil && latest < done: // after a crash, the saved purges may be older than the history
+		return
+	case live == nil && latest > done: // no routes are known yet, so activateSites must drop all history
+		n.files.SetDigest("")
+	case latest < done: // the sequence has restarted
 		done = 0
 	}
+
 	missed := purges[0].GetSequence() > done+1
-	n.files.Forget(n.live.Load().fileSources(func(r *proxy.Route) bool {
+	n.files.Forget(live.fileSources(func(r *proxy.Route) bool {
 		return missed || slices.ContainsFunc(purges, func(p *fleetv1.Purge) bool {
 			return p.GetSequence() > done && model.PurgeCovers(p, r.Name()) && r.Files().AffectedBy(p)
 		})
