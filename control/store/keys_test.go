@@ -244,8 +244,8 @@ func TestUnreadableReleaseKeysStay(t *testing.T) {
 
 func sealKeyOf(fill byte) []byte { return bytes.Repeat([]byte{fill}, SealKeyBytes) }
 
-// reseal switches s to the new key only. Like a control node, the leader pads the log until s is done: a
-// follower that receives a snapshot instead of the padding keeps its old entries.
+// reseal switches s to the new key only. Like a control node, the leader pads the log until a follower
+// is done, because one that receives a snapshot instead of the padding keeps its old entries.
 func reseal(t *testing.T, leader, s *Store, next, old []byte) {
 	t.Helper()
 	if err := s.Replica.UseSealKeys([][]byte{next, old}); err != nil {
@@ -254,7 +254,7 @@ func reseal(t *testing.T, leader, s *Store, next, old []byte) {
 
 	var padded time.Time
 	testenv.Eventually(t, "everything is encrypted with the new key", func() bool {
-		if time.Since(padded) > 5*time.Second {
+		if padded.IsZero() || s != leader && time.Since(padded) > 5*time.Second {
 			if err := leader.Replica.PadLog(t.Context()); err != nil {
 				t.Fatal(err)
 			}

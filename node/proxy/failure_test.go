@@ -223,20 +223,21 @@ func TestInvalidRequestBodyIsAClientFailure(t *testing.T) {
 }
 
 func TestErrorResponsesDoNotRevealTheBackend(t *testing.T) {
+	randomID := regexp.MustCompile(`[0-9a-f]{32}`)
 	ports := []uint32{
 		ClosedPort(t), CannedBackend(t, "").Port(), CannedBackend(t, "junk\r\n\r\n").Port(),
 		CannedBackend(t, "HTTP/1.1 999999 x\r\n\r\n").Port(),
 	}
 	for _, port := range ports {
-		// The random request ID may contain the digits of the port.
-		address := regexp.MustCompile(`127\.0\.0\.1|\b` + Itoa(port) + `\b`)
 		for _, accept := range []string{"*/*", "application/json", "text/html"} {
 			p := Start(t, RootSite(port))
 			res, body := Get(t, client(t, nil), p.URL("/"), "Accept", accept)
 			if res.StatusCode != http.StatusBadGateway {
 				t.Errorf("%s, want 502", res.Status)
 			}
-			if text := body + " " + strings.Join(res.Header["X-Request-Id"], " "); address.MatchString(text) {
+			// A random request ID may contain the digits of the port.
+			text := randomID.ReplaceAllString(body+" "+strings.Join(res.Header["X-Request-Id"], " "), "ID")
+			if strings.Contains(text, Itoa(port)) || strings.Contains(text, "127.0.0.1") {
 				t.Errorf("the response reveals the backend's address: %q", text)
 			}
 		}
