@@ -124,8 +124,9 @@ func TestSiteLifecycle(t *testing.T) {
 	c.servesSite(1, 3)
 
 	n1 := c.node("n1")
-	restart := func() {
+	restart := func(files ...string) {
 		n1.kill()
+		writeFiles(t, n1.dataDir, files...)
 		c.start(n1)
 		c.connected("n1")
 		c.converged()
@@ -134,6 +135,11 @@ func TestSiteLifecycle(t *testing.T) {
 	c.servesSite(1, 3)
 	c.ctl("purge", "--prefix", "/api/").must(t, 0)
 	c.servesSite(1, 3)
+	var firstPurge []byte
+	testenv.Eventually(t, "n1 saves the purge", func() bool {
+		firstPurge, _ = os.ReadFile(filepath.Join(n1.dataDir, "issued-certificates"))
+		return strings.Contains(string(firstPurge), "purge/")
+	})
 	c.ctl("purge", "--all").must(t, 0)
 	c.servesSite(1)
 
@@ -149,7 +155,7 @@ func TestSiteLifecycle(t *testing.T) {
 
 	buildSite(t, c.dir, 1)
 	c.mustApply(siteConfig)
-	restart() // the old purge arrives again
+	restart("issued-certificates", string(firstPurge)) // the second purge arrives again
 	c.servesSite(1, 5)
 
 	if err := os.RemoveAll(filepath.Join(c.dir, "dist")); err != nil {

@@ -73,8 +73,9 @@ func (n *Node) announceSites(m *fleetv1.SiteAnnouncement) {
 }
 
 // PurgeSites stops the routes affected by the purges from serving files of previous and upcoming site versions.
-// It skips purges that were applied before a restart, and purges all routes if the node missed any purge.
-func (n *Node) PurgeSites(purges []*fleetv1.Purge) {
+// It skips purges that were applied before a restart. It purges all routes if the node missed any purge, or
+// serves no routes to match them against. saved is set if the purges come from the node's disk.
+func (n *Node) PurgeSites(purges []*fleetv1.Purge, saved bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(purges) == 0 {
@@ -84,16 +85,17 @@ func (n *Node) PurgeSites(purges []*fleetv1.Purge) {
 		return cmp.Compare(a.GetSequence(), b.GetSequence())
 	})
 	done, latest := n.files.LastPurge(), purges[len(purges)-1].GetSequence()
-	live := n.live.Load()
-	switch {
-	case live == nil && latest < done: // after a crash, the saved purges may be older than the history
-		return
-	case live == nil && latest > done: // no routes are known yet, so activateSites must drop all history
-		n.files.SetDigest("")
-	case latest < done: // the sequence has restarted
-		done = 0
+	if latest < done {
+		if saved { // purges are saved later than the history, so a crash may have lost the last ones
+			return
+		}
+		done = 0 // the sequence has restarted
 	}
 
+	live := n.live.Load()
+	if live == nil && latest > done {
+		n.files.SetDigest("") // makes activateSites drop the history
+	}
 	missed := purges[0].GetSequence() > done+1
 	n.files.Forget(live.fileSources(func(r *proxy.Route) bool {
 		return missed || slices.ContainsFunc(purges, func(p *fleetv1.Purge) bool {

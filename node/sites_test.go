@@ -40,27 +40,29 @@ func siteWith(t *testing.T, store *sitestore.Store, file string) *nodetest.Build
 	return b
 }
 
-func purgeSites(n *Node, sequences ...uint64) {
-	var purges []*fleetv1.Purge
+func fullPurges(sequences ...uint64) (purges []*fleetv1.Purge) {
 	for _, sequence := range sequences {
 		purges = append(purges, &fleetv1.Purge{Sequence: sequence})
 	}
-	n.PurgeSites(purges)
+	return purges
 }
 
 func TestPurgesOfThePreviousSiteAcrossARestart(t *testing.T) {
-	// Purges 1 and 2 precede the deploy. The others arrive before and after the restarted node serves.
+	// Purges 1 and 2 precede the deploy. The restarted node reads some from its disk, and receives
+	// others before and after it serves.
 	for _, test := range []struct {
-		name          string
-		before, after []uint64
-		want          int
+		name                 string
+		saved, before, after []uint64
+		want                 int
 	}{
-		{"all were saved", []uint64{1, 2}, nil, http.StatusOK},
-		{"none was saved", nil, []uint64{1, 2}, http.StatusOK},
-		{"the last was not saved", []uint64{1}, []uint64{2}, http.StatusOK},
-		{"a new one", []uint64{1, 2}, []uint64{3}, http.StatusNotFound},
-		{"a new one before the node serves", []uint64{1, 2, 3}, nil, http.StatusNotFound},
-		{"the sequence restarts", []uint64{1, 2}, []uint64{1}, http.StatusNotFound},
+		{"all were saved", []uint64{1, 2}, nil, nil, http.StatusOK},
+		{"none was saved", nil, nil, []uint64{1, 2}, http.StatusOK},
+		{"the last was not saved", []uint64{1}, nil, []uint64{2}, http.StatusOK},
+		{"the last arrives again before serving", []uint64{1}, []uint64{2}, nil, http.StatusOK},
+		{"a new one", []uint64{1, 2}, nil, []uint64{3}, http.StatusNotFound},
+		{"a new one before serving", []uint64{1, 2}, []uint64{3}, nil, http.StatusNotFound},
+		{"a new sequence", []uint64{1, 2}, nil, []uint64{1}, http.StatusNotFound},
+		{"a new sequence before serving", []uint64{1, 2}, []uint64{1}, nil, http.StatusNotFound},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			store := sitestore.New(t.TempDir())
@@ -69,13 +71,14 @@ func TestPurgesOfThePreviousSiteAcrossARestart(t *testing.T) {
 			}}
 			n, deployed := newNode(t, options), siteWith(t, store, "new.js")
 			apply(t, n, 1, siteWith(t, store, "old.js"))
-			purgeSites(n, 1, 2)
+			n.PurgeSites(fullPurges(1, 2), false)
 			apply(t, n, 2, deployed)
 
 			restarted := newNode(t, options)
-			purgeSites(restarted, test.before...)
+			restarted.PurgeSites(fullPurges(test.saved...), true)
+			restarted.PurgeSites(fullPurges(test.before...), false)
 			apply(t, restarted, 2, deployed)
-			purgeSites(restarted, test.after...)
+			restarted.PurgeSites(fullPurges(test.after...), false)
 
 			url := "http://" + restarted.ListenAddress() + "/old.js"
 			if got, _ := proxytest.Get(t, client(t, nil), url); got.StatusCode != test.want {

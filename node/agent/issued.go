@@ -60,7 +60,7 @@ func (a *Agent) loadIssued() {
 		a.issued.saveFailed = newerVersionError(err)
 	}
 	if len(m.GetStored()) > 0 {
-		a.useIssued(entriesOf(m), m.GetVersion())
+		a.useIssued(entriesOf(m), m.GetVersion(), true)
 	}
 }
 
@@ -100,7 +100,7 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 		return nil
 	}
 	urgent := !onlyPurgesDiffer(a.issued.entries, s.issued) // the cache does not survive a restart
-	a.useIssued(s.issued, m.GetVersion())
+	a.useIssued(s.issued, m.GetVersion(), false)
 	if a.issued.awaited != nil {
 		a.resumeIfCaughtUp()
 	}
@@ -112,8 +112,9 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 	return s.sendStatus(false)
 }
 
-// useIssued replaces the node's certificates and challenges without saving them.
-func (a *Agent) useIssued(next map[string][]byte, version *fleetv1.IssuedVersion) {
+// useIssued replaces the node's certificates and challenges without saving them. saved is set if
+// they were read from disk.
+func (a *Agent) useIssued(next map[string][]byte, version *fleetv1.IssuedVersion, saved bool) {
 	state := &a.issued
 	before := state.entries
 	state.entries, state.version = next, version
@@ -134,7 +135,7 @@ func (a *Agent) useIssued(next map[string][]byte, version *fleetv1.IssuedVersion
 		problems = append(problems, a.options.Node.SetSessionKey(next[model.SessionKeyEntry]))
 	}
 	if changed(before, next, purgePrefix) {
-		problems = append(problems, a.usePurges(before))
+		problems = append(problems, a.usePurges(before, saved))
 	}
 	if problems == nil {
 		return

@@ -17,7 +17,7 @@ const reportedPurges = 64
 
 // usePurges applies the cache purges that are not in before. If the node has missed a purge, it purges the
 // entire cache.
-func (a *Agent) usePurges(before map[string][]byte) error {
+func (a *Agent) usePurges(before map[string][]byte, saved bool) error {
 	added := maps.Clone(a.issued.entries)
 	maps.DeleteFunc(added, func(key string, value []byte) bool { return bytes.Equal(before[key], value) })
 	var purges []*fleetv1.Purge
@@ -25,7 +25,7 @@ func (a *Agent) usePurges(before map[string][]byte) error {
 	err := decodeIssued(added, purgePrefix, func(m *fleetv1.Purge) {
 		purges, last = append(purges, m), max(last, m.GetSequence())
 	})
-	a.options.Node.PurgeSites(purges)
+	a.options.Node.PurgeSites(purges, saved)
 	if err != nil || last != a.issued.lastPurge+uint64(len(purges)) {
 		purges = []*fleetv1.Purge{{}}
 	}
