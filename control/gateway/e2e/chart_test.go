@@ -86,9 +86,7 @@ func TestGuide(t *testing.T) {
 
 	// A missing ConfigMap is reported, and takes effect when it appears.
 	expect(guideBlock(t, l, "kubectl patch gateway"), "patched")
-	if got := l.AwaitCondition(t, "Gateway", ns, "web", "Accepted=False/InvalidParameters"); !strings.Contains(got, "web-nodes") {
-		t.Errorf("the message %q does not name the ConfigMap", got)
-	}
+	l.AwaitCondition(t, "Gateway", ns, "web", "Accepted=False/InvalidParameters", "web-nodes")
 	lab.AwaitResponse(t, request, http.StatusServiceUnavailable, "") // the route is still served
 	l.Apply(t, ns, guideBlock(t, l, "kind: ConfigMap"))
 	expect("kubectl get deployment web-pyserve -o jsonpath='{.spec.replicas} {..limits.memory}'", "3 1Gi")

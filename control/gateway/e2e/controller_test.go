@@ -91,12 +91,7 @@ spec:
 
 func (s *site) expectStatus(condition, message string) {
 	s.t.Helper()
-	lab.Eventually(s.t, "the Gateway has the message "+message, func() error {
-		if got := s.AwaitCondition(s.t, "Gateway", s.namespace, "gw", condition); !strings.Contains(got, message) {
-			return errors.New(got)
-		}
-		return nil
-	})
+	s.AwaitCondition(s.t, "Gateway", s.namespace, "gw", condition, message)
 }
 
 // awaitOutput waits until kubectl get prints want.

@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"net/http"
-	"strings"
 	"testing"
 
 	"github.com/pyserve/pyserve/control/gateway/lab"
@@ -79,10 +78,7 @@ spec:
 		{"HTTPRoute", lib, "limit", "ResolvedRefs=False/InvalidPolicy", "ConfigMap " + lib + `/limit: rate_limit.requests: "many"`},
 		{"HTTPRoute", lib, "members", "ResolvedRefs=False/InvalidPolicy", "users_file: the Secret " + lib + "/users does not exist"},
 	} {
-		got := l.AwaitCondition(t, test.kind, test.namespace, test.name, test.condition)
-		if t.Logf("%s %s: %s: %s", test.kind, test.name, test.condition, got); !strings.Contains(got, test.message) {
-			t.Errorf("%s %s: got the message %q, want %q in it", test.kind, test.name, got, test.message)
-		}
+		l.AwaitCondition(t, test.kind, test.namespace, test.name, test.condition, test.message)
 	}
 	for _, address := range addresses {
 		for _, path := range []string{"/foreign", "/limit", "/members"} {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -82,13 +83,14 @@ func decode(t testing.TB, namespace, manifests string) (objects []*unstructured.
 	}
 }
 
-// AwaitCondition waits until the current generation of a Gateway API object has a condition, and returns its message.
+// AwaitCondition waits until the current generation of a Gateway API object has a condition.
 // want is "Type=Status" or "Type=Status/Reason". The condition may be in the status itself, or in that of a listener,
-// parent or ancestor if the status itself has none of that type.
-func (l *Lab) AwaitCondition(t testing.TB, kind, namespace, name, want string) (message string) {
+// parent or ancestor if the status itself has none of that type. Its message must contain each of parts, and may
+// first name other causes, because objects that are applied together are created one by one.
+func (l *Lab) AwaitCondition(t testing.TB, kind, namespace, name, want string, parts ...string) {
 	t.Helper()
 	wantType, _, _ := strings.Cut(want, "=")
-	Eventually(t, fmt.Sprintf("%s %s/%s has %s", kind, namespace, name, want), func() error {
+	Eventually(t, fmt.Sprintf("%s %s/%s has %s %q", kind, namespace, name, want, parts), func() error {
 		object := &unstructured.Unstructured{}
 		object.SetAPIVersion(gatewayv1.GroupVersion.String())
 		object.SetKind(kind)
@@ -98,14 +100,16 @@ func (l *Lab) AwaitCondition(t testing.TB, kind, namespace, name, want string) (
 		status, _ := object.Object["status"].(map[string]any)
 		for _, c := range conditions(status, wantType) {
 			got := fmt.Sprintf("%s=%s", c["type"], c["status"])
+			message, _ := c["message"].(string)
+			if slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(message, part) }) {
+				continue
+			}
 			if c["observedGeneration"] == object.GetGeneration() && (got == want || fmt.Sprintf("%s/%s", got, c["reason"]) == want) {
-				message, _ = c["message"].(string)
 				return nil
 			}
 		}
 		return fmt.Errorf("generation %d has the status %v", object.GetGeneration(), status)
 	})
-	return message
 }
 
 func conditions(status map[string]any, conditionType string) (found []map[string]any) {
