@@ -112,7 +112,8 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 			ServerAddressProvider: layer, Logger: conf.Logger, Stream: layer,
 			MaxPool: maxPooledConns, MaxRPCsInFlight: 1, Timeout: rpcTimeout, MsgpackUseNewTimeFormat: true,
 		})
-		over = yieldingTransport{e.conns, r.storage, 4 * conf.ElectionTimeout}
+		// The others may need five timeouts to elect a leader; see ElectionWait.
+		over = yieldingTransport{e.conns, r.storage, 5 * conf.ElectionTimeout}
 	}
 	r.storage.soleVoter.Store(!e.network)
 	r.machine.resetDelivered()
