@@ -256,7 +256,8 @@ func TestAccessLogHasTheNameAndNotTheKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := written.String()
-	if !strings.Contains(lines, " - shop [") || strings.Count(lines, `?x=1&k%65y=***&y `) != 3 || strings.Contains(lines, key[:4]) {
+	if !strings.Contains(lines, " - shop [") || strings.Count(lines, `?x=1&k%65y=***&y `) != 3 ||
+		strings.Contains(lines, key[:4]) {
 		t.Error(lines)
 	}
 }
